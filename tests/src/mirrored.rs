@@ -181,7 +181,9 @@ impl Load {
     /// violations.
     #[track_caller]
     pub fn end(mut self, nodes: &[Node]) {
-        self.pika.iter_mut().for_each(Pika::publish_no_more);
+        if let Some(pika) = &mut self.pika {
+            pika.publish_no_more();
+        }
         self.shared.publishing.store(false, Ordering::Relaxed);
         eventually("publishers have ended", TIMEOUT * 2, || {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
@@ -368,7 +370,7 @@ pub fn wait_in_sync(nodes: &[Node]) -> usize {
     eventually("both mirrors are in sync", TIMEOUT, || {
         let (leader, n) = replica_status(nodes, 0);
         let known = |by| replica_status(nodes, by) == (leader, n);
-        leader.filter(|_| n == 2 && (1..nodes.len()).all(known))
+        if n == 2 && (1..nodes.len()).all(known) { leader } else { None }
     })
 }
 

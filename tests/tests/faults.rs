@@ -170,7 +170,7 @@ impl Fixture {
         self.network.partition(machines[leader], machines[partitioned]);
         eventually("one replica is out of sync", TIMEOUT, || {
             let (leader, n) = replica_status(&self.nodes, between);
-            leader.filter(|_| n == 1)
+            if n == 1 { leader } else { None }
         });
         self.load.wait_for_progress();
         self.heal();

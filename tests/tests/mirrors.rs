@@ -67,7 +67,7 @@ fn operator_can_promote_an_unsynchronised_mirror() {
     let leader = eventually("two mirrors lack a message", TIMEOUT, || {
         let queue = nodes[0].http().get(&format!("/api/queues/%2f/{QUEUE}"));
         let mirrors = queue["slave_nodes"].as_array().map_or(0, Vec::len);
-        replica_status(&nodes, 0).0.filter(|_| mirrors == 2)
+        if mirrors == 2 { replica_status(&nodes, 0).0 } else { None }
     });
     let other = (leader + 1) % 3;
     let name = nodes[other].name();

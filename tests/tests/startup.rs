@@ -62,9 +62,11 @@ fn ready_lines_appear_once_on_standard_output_at_any_level_and_format() {
         for line in [COMPLETE, "started TLS (SSL) listener on 127.0.0.1:"] {
             assert_eq!((stdout.matches(line).count(), stderr.matches(line).count()), (1, 0));
         }
-        for line in stdout.lines().filter(|_| format == "json") {
-            let event: Value = serde_json::from_str(line).unwrap();
-            assert!(event["timestamp"].as_str().unwrap().ends_with('Z'), "{line}");
+        if format == "json" {
+            for line in stdout.lines() {
+                let event: Value = serde_json::from_str(line).unwrap();
+                assert!(event["timestamp"].as_str().unwrap().ends_with('Z'), "{line}");
+            }
         }
     }
 }

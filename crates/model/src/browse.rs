@@ -184,8 +184,10 @@ fn digest(parts: &[&[u8]]) -> u32 {
 
 /// Parses exactly `n_digits` hexadecimal digits.
 fn hex(text: &str, n_digits: usize) -> Option<u128> {
-    let is_valid = text.len() == n_digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u128::from_str_radix(text, 16).ok().filter(|_| is_valid)
+    if text.len() != n_digits || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    u128::from_str_radix(text, 16).ok()
 }
 
 #[cfg(test)]

@@ -208,7 +208,10 @@ impl Exchange {
 
     /// Returns the type by which it routes, which for a delayed message exchange is another one.
     pub(crate) fn routing_kind(&self) -> ExchangeKind {
-        check::delayed_kind(&self.arguments).filter(|_| self.kind.delays()).unwrap_or(self.kind)
+        if !self.kind.delays() {
+            return self.kind;
+        }
+        check::delayed_kind(&self.arguments).unwrap_or(self.kind)
     }
 
     /// Returns the resource name used in error texts.

@@ -92,8 +92,10 @@ impl Logins {
         now: Timestamp,
     ) -> Result<(), AuthError> {
         // Loopback is never blocked: all local clients share it, as do those behind a local proxy.
-        let max = self.failures_max.filter(|_| !attempt.login.loopback);
-        if max.is_some_and(|max| self.failures.count(key, now) >= max) {
+        if !attempt.login.loopback
+            && let Some(max) = self.failures_max
+            && self.failures.count(key, now) >= max
+        {
             self.counts(attempt).failed += 1;
             return Err(AuthError::TooManyFailures);
         }
@@ -344,9 +346,12 @@ impl Authenticator {
     fn check_limit(&self, attempt: Attempt<'_>, now: Timestamp) -> Result<FailureKey, AuthError> {
         let login = attempt.login;
         // Clients with tokens often send the same name or none, so the token identifies them.
-        let token = login.token().filter(|_| self.find(login.user).is_none());
+        let identity = match login.token() {
+            Some(token) if self.find(login.user).is_none() => token,
+            _ => login.user,
+        };
         let mut logins = self.logins.lock();
-        let key = logins.failures.key(login.ip(), token.unwrap_or(login.user));
+        let key = logins.failures.key(login.ip(), identity);
         logins.check_limit(attempt, key, now).map(|()| key)
     }
 

@@ -187,7 +187,7 @@ impl QueueExecutor {
             self.state.queues().demand().note_changed(cell, &queue);
             // A queue whose deletion is decided must not expire again, but its replica still has to
             // resend entries and notice the end of the lease.
-            let mut deadline = queue.next_deadline().filter(|_| !cell.is_deleting());
+            let mut deadline = if cell.is_deleting() { None } else { queue.next_deadline() };
             if !turn.fx.dead_letters.is_empty() && self.state.journal().is_congested() {
                 deadline = deadline.map(|at| at.max(turn.now.plus(STEP_PAUSE_MS)));
             }

@@ -23,7 +23,6 @@ use leveret_cluster::{
 };
 use leveret_engine::command::Outcome;
 use leveret_engine::timeline::Note;
-use leveret_engine::topology::Rehearsal;
 use leveret_engine::{
     Applied, BindingSpec, BrokerError, Command, Timestamp, Topology, TopologyCommand,
 };
@@ -122,7 +121,9 @@ impl StateMachine for MetadataApplier {
             // The proposing node has done this already, unless the policies have changed since.
             let rehearse = |command: &TopologyCommand| {
                 let rehearsal = self.state.topology().read().rehearsal(command);
-                rehearsal.iter().for_each(Rehearsal::run);
+                if let Some(rehearsal) = &rehearsal {
+                    rehearsal.run();
+                }
             };
             rehearse(command);
             command.parts().for_each(|part| rehearse(&part));
@@ -413,9 +414,11 @@ impl MetadataApplier {
             };
             let changes = applied.as_ref().map(|applied| applied.changes.clone());
             let changes = changes.unwrap_or_default();
-            for change in changes.iter().filter(|_| is_own) {
-                self.cluster_events.warn_of_two_replicas(change);
-                self.state.queues().churn().count(change);
+            if is_own {
+                for change in &changes {
+                    self.cluster_events.warn_of_two_replicas(change);
+                    self.state.queues().churn().count(change);
+                }
             }
             changes.iter().for_each(|change| self.mirroring.note_change(change));
             let mut follow_ups: Vec<_> = changes

@@ -75,7 +75,7 @@ impl MetadataProposer {
         };
         let may_mirror = self.state.peers().is_cluster_at(FeatureLevel::V1);
         let may_have_old_peers = !may_mirror && self.state.peers().membership().is_some();
-        if let Some(key) = basic.new_policy_key().filter(|_| may_have_old_peers) {
+        if may_have_old_peers && let Some(key) = basic.new_policy_key() {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
         }

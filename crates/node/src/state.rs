@@ -484,7 +484,9 @@ impl NodeState {
         {
             let samples = turn.drop_samples();
             samples.add(queue, (&meta.vhost, &meta.name), runs);
-            publisher.iter().for_each(|publisher| samples.attribute(queue, publisher));
+            if let Some(publisher) = &publisher {
+                samples.attribute(queue, publisher);
+            }
         }
     }
 

@@ -108,8 +108,10 @@ pub(crate) fn is_manifest_truncated(directory: &Path) -> Result<bool, StoreError
     let Some(oldest) = listing.logs.values().next() else { return Ok(false) };
     let manifest = Manifest::read(&listing)?;
     // Writes that cancel out in a flush leave a gap in the sequence numbers too, but no table.
-    let lists_all = listing.tables.keys().all(|number| manifest.tables.contains_key(number));
-    let Some(flushed) = manifest.last_sequence.filter(|_| !lists_all) else { return Ok(false) };
+    if listing.tables.keys().all(|number| manifest.tables.contains_key(number)) {
+        return Ok(false);
+    }
+    let Some(flushed) = manifest.last_sequence else { return Ok(false) };
     let start = files::read_range(oldest, 0, log::BLOCK_BYTES)?;
     let first = log::first_fragment(&start).and_then(wal::first_sequence);
     Ok(first.is_some_and(|first| first > flushed + 1))

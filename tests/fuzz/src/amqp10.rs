@@ -76,7 +76,7 @@ fn put_frames(id: u32, random: &mut StdRng, out: &mut Vec<u8>) {
 fn put_attach(handle: u32, random: &mut StdRng, out: &mut Vec<u8>) {
     let address = ADDRESSES[random.random_range(0..ADDRESSES.len())];
     if handle.is_multiple_of(2) {
-        return sender(handle, Some(address).filter(|_| random.random_bool(0.8))).put(out, 0);
+        return sender(handle, random.random_bool(0.8).then_some(address)).put(out, 0);
     }
     let mut attach = receiver(handle, address);
     if random.random_bool(0.2) {

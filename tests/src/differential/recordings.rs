@@ -86,24 +86,21 @@ impl Recordings {
     pub(super) fn write(scenario: &Scenario, version: Version, transcript: &str) -> io::Result<()> {
         let mut recordings = Self::read(scenario);
         *recordings.of(version) = Some(transcript.to_owned());
-        let both = recordings.old == recordings.new;
-        let files = [
-            (scenario.beside(BOTH), recordings.old.as_ref().filter(|_| both)),
-            (scenario.beside(suffix(Version::Old)), recordings.old.as_ref().filter(|_| !both)),
-            (scenario.beside(suffix(Version::New)), recordings.new.as_ref().filter(|_| !both)),
-        ];
-        for (path, text) in files {
-            put(&path, text)?;
-        }
-        Ok(())
+        let common = if recordings.old == recordings.new {
+            recordings.new = None;
+            recordings.old.take()
+        } else {
+            None
+        };
+        put(&scenario.beside(BOTH), common.as_ref())?;
+        put(&scenario.beside(suffix(Version::Old)), recordings.old.as_ref())?;
+        put(&scenario.beside(suffix(Version::New)), recordings.new.as_ref())
     }
 
     /// Writes leveret's recording, which only a scenario with a `differs` line has.
     pub(super) fn write_own(scenario: &Scenario, transcript: &str) -> io::Result<()> {
-        put(
-            &scenario.beside(LEVERET),
-            Some(&transcript.to_owned()).filter(|_| scenario.differs.is_some()),
-        )
+        let own = scenario.differs.is_some().then(|| transcript.to_owned());
+        put(&scenario.beside(LEVERET), own.as_ref())
     }
 
     /// Checks a transcript and describes the mismatch, if any.

@@ -82,10 +82,13 @@ pub fn replacement(metadata: &Metadata, name: &str) -> Option<Replacement> {
     let (node, earlier) = metadata.node_named(name)?;
     let n_queues = sole_replicas(metadata, node);
     let can_rename = !earlier.is_live() && metadata.feature_level() >= FeatureLevel::V1;
-    Some(match earlier.addresses.first().filter(|_| n_queues > 0 && can_rename) {
-        Some(address) => Replacement::Rename { node, address: Arc::clone(address), n_queues },
-        None => Replacement::Forget(node),
-    })
+    if n_queues > 0
+        && can_rename
+        && let Some(address) = earlier.addresses.first()
+    {
+        return Some(Replacement::Rename { node, address: Arc::clone(address), n_queues });
+    }
+    Some(Replacement::Forget(node))
 }
 
 /// Returns the number of queues whose only in-sync replica is on a node.

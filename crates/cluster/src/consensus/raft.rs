@@ -316,7 +316,7 @@ impl RaftConsensus {
         // A proposal callback or an apply may drop the last reference, so this can run on one of
         // Raft's own threads.
         let is_own = std::thread::current().id() == self.thread_id || IS_APPLY_THREAD.get();
-        if let Some(thread) = thread.filter(|_| !is_own) {
+        if !is_own && let Some(thread) = thread {
             // A panic on that thread has already been reported as a failure.
             let _ = thread.join();
         }

@@ -332,7 +332,9 @@ impl MetadataChanges {
         self.touch(queue);
         let leader_of = |assignment: &QueueAssignment| assignment.leader.map(|leader| leader.node);
         let (from, to) = (leader_of(before), leader_of(after));
-        if let Some(to) = to.filter(|_| after.lineage > before.lineage) {
+        if after.lineage > before.lineage
+            && let Some(to) = to
+        {
             self.notices.push(MetadataEvent::UncleanPromotion { queue, to });
         } else if from != to {
             self.notices.push(MetadataEvent::LeaderChanged { queue, from, to });

@@ -75,7 +75,7 @@ impl Metadata {
             && assignment.placement.quorum
             && !assignment.has_quorum()
             && !Regression::MajorityCannotElect.is_planted();
-        if let Some(replica) = assignment.replica_mut(node).filter(|_| is_electable) {
+        if is_electable && let Some(replica) = assignment.replica_mut(node) {
             replica.role = ReplicaRole::Electable;
         }
     }

@@ -108,7 +108,9 @@ impl Metadata {
                 for queue in topology.mirrored_queues() {
                     self.update_assignment(queue.id, changes, |assignment, _| {
                         assignment.lose_sync(node);
-                        assignment.replica_mut(node).into_iter().for_each(|it| it.member = false);
+                        if let Some(replica) = assignment.replica_mut(node) {
+                            replica.member = false;
+                        }
                     });
                 }
             }

@@ -81,9 +81,10 @@ impl Metadata {
 
     /// Switches the mirrors that replace an in-sync replica to automatic sync.
     pub(super) fn restore_mirrors(&mut self, queue: QueueId, changes: &mut MetadataChanges) {
-        let Some(assignment) = self.queue(queue).filter(|_| self.remembers_losses()) else {
+        if !self.remembers_losses() {
             return;
-        };
+        }
+        let Some(assignment) = self.queue(queue) else { return };
         for node in self.mirrors_to_restore(queue, assignment) {
             self.update_assignment(queue, changes, |assignment, _| {
                 if let Some(replica) = assignment.replica_mut(node) {
@@ -108,7 +109,9 @@ impl Metadata {
 
     /// Remembers the mirrors that a new queue lacks because a node is down or being replaced.
     pub(super) fn note_missing_mirrors(&mut self, queue: QueueId) {
-        if let Some(assignment) = self.queues.get(&queue).filter(|_| self.remembers_losses()) {
+        if self.remembers_losses()
+            && let Some(assignment) = self.queues.get(&queue)
+        {
             let n_nodes = self.data_nodes().count() + self.replacements.n_vacancies;
             self.replacements.set_wanted(queue, assignment, n_nodes);
         }

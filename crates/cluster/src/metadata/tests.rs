@@ -148,7 +148,9 @@ fn stream_replica_count_follows_argument_and_policy() {
     let mut replicas = |queues: &mut Queues, name: &str, size: Option<i32>| {
         let mut arguments = Table::new();
         arguments.insert("x-queue-type", "stream");
-        size.into_iter().for_each(|n| arguments.insert("x-initial-cluster-size", Value::Int(n)));
+        if let Some(n) = size {
+            arguments.insert("x-initial-cluster-size", Value::Int(n));
+        }
         let stream = queues.declare(name, arguments);
         meta.add(&stream, 1);
         let assignment = meta.assignment(&stream);

@@ -132,7 +132,7 @@ impl Replica {
         let replica = self.assignment.as_ref().and_then(|it| it.replica(conflict.node));
         let is_current =
             conflict.epoch == self.promised && replica.is_some_and(|it| it.rid == conflict.rid);
-        if let Some(candidacy) = self.candidacy_mut().filter(|_| is_current) {
+        if is_current && let Some(candidacy) = self.candidacy_mut() {
             let (node, end, round) = (conflict.node, conflict.end, candidacy.n_rounds);
             candidacy.ends.retain(|it| it.node != node);
             candidacy.ends.push(LogEnd { node, end, round });
@@ -147,7 +147,7 @@ impl Replica {
 
     pub(super) fn tick_candidacy(&mut self, now: Timestamp, fx: &mut Effects) {
         let is_due = self.candidacy_deadline().is_some_and(|at| at <= now);
-        if let Some(candidacy) = self.candidacy_mut().filter(|_| is_due) {
+        if is_due && let Some(candidacy) = self.candidacy_mut() {
             candidacy.n_rounds += 1;
             self.ask_for_ends(now, fx);
             self.review_candidacy(now, fx);

@@ -87,7 +87,8 @@ impl Leader {
                 slow = slow.or_else(|| (is_in_sync && pace.is_slow()).then_some(follower.node));
             }
         }
-        slow.filter(|_| assignment.in_sync().count() > n + 1)
+        let slow = slow?;
+        (assignment.in_sync().count() > n + 1).then_some(slow)
     }
 
     /// Aligns the tracked followers with the assignment. A new follower, or one with a new replica

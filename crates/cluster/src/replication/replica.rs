@@ -190,9 +190,10 @@ impl Replica {
             && !Bug::ActsUnregistered.is_planted()
             && !Bug::LeadsAfterRestart.is_planted();
         let older = self.assignment.as_ref().is_some_and(|current| current.cfg > assignment.cfg);
-        let Some(own) = assignment.replica(self.node).filter(|_| !unregistered && !older) else {
+        if unregistered || older {
             return;
-        };
+        }
+        let Some(own) = assignment.replica(self.node) else { return };
         if own.rid != self.rid {
             self.reset(own.rid, assignment.lineage, fx);
         }
@@ -351,7 +352,9 @@ impl Replica {
     /// durable.
     pub(super) fn ack(&self, fx: &mut Effects) {
         let Role::Follower(follower) = &self.role else { return };
-        if let Some(leader) = follower.leader.filter(|_| follower.matched > OpIndex(0)) {
+        if follower.matched > OpIndex(0)
+            && let Some(leader) = follower.leader
+        {
             self.ack_to(leader, follower.matched, fx);
         }
     }

@@ -181,14 +181,17 @@ impl Transport {
     /// Answers the introduction of a member that has connected from `source`.
     pub(super) async fn answer_introduction(&self, mut connection: Connection, source: IpAddr) {
         let from = connection.theirs.node;
-        let Some(ours) = self.introduction().filter(|_| from != NodeId::default()) else { return };
+        if from == NodeId::default() {
+            return;
+        }
+        let Some(ours) = self.introduction() else { return };
         let Some(theirs) = exchange(&mut connection, &ours).await else { return };
         if self.incumbents.shuts_out(&connection.theirs) {
             return;
         }
         let port = theirs.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         // A certificate names a host, and would not match its IP address.
-        let port = port.filter(|_| self.identity.wrap.is_none());
+        let port = if self.identity.wrap.is_none() { port } else { None };
         let observed = port.map(|port| SocketAddr::new(source.to_canonical(), port).to_string());
         self.learn(from, theirs, observed.map(Arc::from));
     }

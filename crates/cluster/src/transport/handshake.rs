@@ -243,9 +243,12 @@ pub(super) async fn accept(
         return Ok(None);
     };
     let checked = check(&ours, &theirs, kind, identity);
-    let refused = checked.map(|version| reader.version = version).err();
-    let member = theirs.node != NodeId::default();
-    if let Some(refused) = refused.or_else(|| refuses(&theirs).filter(|_| member)) {
+    let mut refused = checked.map(|version| reader.version = version).err();
+    let is_member = theirs.node != NodeId::default();
+    if refused.is_none() && is_member {
+        refused = refuses(&theirs);
+    }
+    if let Some(refused) = refused {
         write_handshake(&mut writer, &Frame::Refused(refused), 0).await?;
         return Ok(None);
     }

@@ -79,7 +79,9 @@ impl Outbox {
     /// Closes the outbox and drops its frames.
     pub(super) fn close(&self) {
         let before = std::mem::take(&mut *self.inner.lock());
-        before.sender_waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = before.sender_waker {
+            waker.wake();
+        }
     }
 
     /// Returns the connection's span.
@@ -152,7 +154,9 @@ impl Outbox {
             frames.iter().any(|frame| frame.payload_bytes() > OUTBOX_BYTES_MAX);
         let waker = inner.sender_waker.take();
         drop(inner);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         Some(Batch { writer, bytes, frames })
     }
 
@@ -166,7 +170,9 @@ impl Outbox {
         let was_full = std::mem::take(&mut inner.writes_large_frame);
         let waker = inner.sender_waker.take_if(|_| was_full);
         drop(inner);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 

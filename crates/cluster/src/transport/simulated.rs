@@ -183,7 +183,9 @@ impl Pipe {
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
             self.has_ended |= bytes.is_empty();
             self.arrived.extend(bytes);
-            self.reader.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = self.reader.take() {
+                waker.wake();
+            }
         }
     }
 
@@ -191,7 +193,9 @@ impl Pipe {
         self.in_flight.clear();
         self.written.clear();
         self.has_ended = true;
-        self.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.reader.take() {
+            waker.wake();
+        }
     }
 }
 

@@ -39,19 +39,20 @@ impl TopologyCommand {
     /// [`AppliedCommand`].
     #[must_use]
     pub fn events(&self, applied: &Applied, topology: &Topology, node: &str) -> Vec<Event> {
-        if let Some(spec) = self.pause_spec().filter(|_| !applied.changes.is_empty()) {
+        let has_changes = !applied.changes.is_empty();
+        if has_changes && let Some(spec) = self.pause_spec() {
             let key = if spec.pause.is_some() { "queue.paused" } else { "queue.resumed" };
             let actor = self.actor().map_or(INTERNAL_USER, |user| user);
             return vec![event_by(actor, key, |it| put_names(it, &spec.vhost, &spec.name))];
         }
-        if let Some(spec) = self.arguments_spec().filter(|_| !applied.changes.is_empty()) {
+        if has_changes && let Some(spec) = self.arguments_spec() {
             let actor = self.actor().map_or(INTERNAL_USER, |user| user);
             return vec![event_by(actor, spec.event(), |headers| {
                 put_names(headers, &spec.vhost, &spec.name);
                 put_sorted(headers, spec.arguments.clone());
             })];
         }
-        if let Some(change) = self.queue_change().filter(|_| !applied.changes.is_empty()) {
+        if has_changes && let Some(change) = self.queue_change() {
             let actor = self.actor().map_or(INTERNAL_USER, |user| user);
             let updated = change.changes_arguments().then(|| {
                 event_by(actor, "queue.updated", |headers| {

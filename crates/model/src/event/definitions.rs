@@ -261,7 +261,11 @@ fn put_parameter(headers: &mut TableWriter<'_>, key: &str, value: &ParameterValu
                 match value {
                     ParameterValue::Integer(value) => list.value(ValueView::Long(*value)),
                     ParameterValue::Bool(value) => list.value(ValueView::Bool(*value)),
-                    value => value.as_str().into_iter().for_each(|text| list.string(text)),
+                    value => {
+                        if let Some(text) = value.as_str() {
+                            list.string(text);
+                        }
+                    }
                 }
             }
         }),

@@ -289,7 +289,10 @@ impl SeenKeys {
         }
         self.order.insert((stamp, key));
         debug_assert_eq!(self.order.len(), self.seen.len(), "each key is ordered once");
-        let (_, oldest) = *self.order.first().filter(|_| self.seen.len() > self.size)?;
+        if self.seen.len() <= self.size {
+            return None;
+        }
+        let (_, oldest) = *self.order.first()?;
         self.remove(&oldest)?.if_safe(oldest)
     }
 

@@ -76,7 +76,11 @@ impl HeadersIndex {
         let n = criteria.len();
         let binding = self.bindings.insert(HeadersBinding { target, mode, criteria });
         match mode {
-            Mode::All => anchor.into_iter().for_each(|i| self.register(binding, i)),
+            Mode::All => {
+                if let Some(anchor) = anchor {
+                    self.register(binding, anchor);
+                }
+            }
             Mode::Any => (0..n as u32).for_each(|i| self.register(binding, i)),
         }
         binding

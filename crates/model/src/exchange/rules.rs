@@ -276,9 +276,10 @@ impl Correlation {
         let mut pairs = Vec::new();
         // The SDKs send the properties that are not compared as null.
         for (name, value) in self.system.iter().filter(|(_, value)| **value != Value::Void) {
-            let field = Field::from_system_name(name).filter(|_| CORRELATED.contains(&name));
-            let unknown = || format!("the system properties are {}", CORRELATED.join(", "));
-            pairs.push((field.ok_or_else(unknown)?, operand(value)));
+            match Field::from_system_name(name) {
+                Some(field) if CORRELATED.contains(&name) => pairs.push((field, operand(value))),
+                _ => return Err(format!("the system properties are {}", CORRELATED.join(", "))),
+            }
         }
         pairs.extend(self.properties.iter().map(|(name, value)| {
             (Field::Application(Name::any_case(name.to_owned())), operand(value))

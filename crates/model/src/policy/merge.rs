@@ -160,14 +160,14 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
     let is_quorum = sources.kind == QueueKind::Quorum;
     let is_stream = sources.kind == QueueKind::Stream;
     let max_bytes = sources.unsigned(&table::MAX_LENGTH_BYTES);
-    let delayed_retry = delayed_retry(sources).filter(|_| !is_stream).map(Box::new);
+    let delayed_retry = if is_stream { None } else { delayed_retry(sources).map(Box::new) };
     QueueSettings {
         durable: flags.durable,
         auto_delete: flags.auto_delete,
         message_ttl: sources.unsigned(&table::MESSAGE_TTL),
         expires: sources.unsigned(&table::EXPIRES),
         max_length: sources.unsigned(&table::MAX_LENGTH),
-        max_length_bytes: max_bytes.filter(|_| !is_stream),
+        max_length_bytes: if is_stream { None } else { max_bytes },
         overflow: overflow(sources),
         max_priority: max_priority(sources),
         single_active_consumer: sources.flag(&table::SINGLE_ACTIVE_CONSUMER),
@@ -226,8 +226,10 @@ pub(crate) fn requires_session(sources: Sources<'_>) -> bool {
 }
 
 fn visibility_timeout(sources: Sources<'_>) -> Option<u64> {
-    let timeout = sources.integer(&table::VISIBILITY_TIMEOUT, 1).map(i64::unsigned_abs);
-    timeout.filter(|_| sources.kind != QueueKind::Stream)
+    if sources.kind == QueueKind::Stream {
+        return None;
+    }
+    sources.integer(&table::VISIBILITY_TIMEOUT, 1).map(i64::unsigned_abs)
 }
 
 fn saturating_u32(n: u64) -> u32 {
@@ -292,8 +294,10 @@ fn dead_letter(sources: Sources<'_>) -> Option<DeadLetterTarget> {
 /// Returns the requeue limit. It is enforced as the delivery limit, with every requeue by a client
 /// counted as a failed delivery.
 pub(crate) fn requeue_limit(sources: Sources<'_>) -> Option<u32> {
-    let limit = sources.unsigned(&table::REQUEUE_LIMIT);
-    limit.filter(|_| sources.kind != QueueKind::Stream).map(saturating_u32)
+    if sources.kind == QueueKind::Stream {
+        return None;
+    }
+    sources.unsigned(&table::REQUEUE_LIMIT).map(saturating_u32)
 }
 
 /// Whether the delivery limit is the default of the queue type.

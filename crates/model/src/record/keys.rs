@@ -14,7 +14,8 @@ impl<'a> Record<'a> {
 
     /// Returns the keys in the CC header, unless it is excluded from routing.
     pub(crate) fn cc_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let headers = Properties::new(self.properties()).headers().filter(|_| !self.cc_spent());
+        let headers =
+            if self.cc_spent() { None } else { Properties::new(self.properties()).headers() };
         let keys = match headers.and_then(|headers| headers.get("CC")) {
             Some(ValueView::Array(keys)) => keys,
             _ => ArrayView::default(),

@@ -76,7 +76,7 @@ impl Sequence {
         Some(Self {
             publisher,
             id,
-            previous: id.checked_sub(distance).filter(|_| distance > 0),
+            previous: if distance == 0 { None } else { id.checked_sub(distance) },
             index: u32::try_from(place / 2).ok()?,
             is_last: place % 2 == 1,
             sent_at: reader.varint().ok().map(Timestamp),

@@ -46,14 +46,16 @@ impl Topology {
     /// Applies a committed creation.
     pub(super) fn create(&mut self, creation: &Creation) -> Result<Applied, BrokerError> {
         self.check_parts(creation)?;
-        let created = !self.require_vhost(&creation.vhost)?.has_name_of(creation);
+        if self.require_vhost(&creation.vhost)?.has_name_of(creation) {
+            return Ok(Applied { outcome: Outcome::Put { created: false }, changes: Vec::new() });
+        }
         let mut changes = Vec::new();
-        for command in creation.commands.iter().filter(|_| created) {
+        for command in &creation.commands {
             let applied = self.execute_basic(command, Dialect::ALL_ASCII);
             let applied = applied.unwrap_or_else(|error| unreachable!("it was checked: {error}"));
             changes.extend(applied.changes);
         }
-        Ok(Applied { outcome: Outcome::Put { created }, changes })
+        Ok(Applied { outcome: Outcome::Put { created: true }, changes })
     }
 
     /// Checks that no part can fail if the names are free. It reads only the durable topology.

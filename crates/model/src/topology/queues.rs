@@ -53,7 +53,10 @@ impl Vhost {
     // rabbitmq: default_queue_type
     pub(super) fn queue_kind(&self, declare: &QueueDeclare) -> Result<QueueKind, BrokerError> {
         let plain = declare.effective_durable() && !declare.auto_delete;
-        let default = self.info.default_queue_type.filter(|_| plain).unwrap_or_default();
+        let default = match self.info.default_queue_type {
+            Some(kind) if plain => kind,
+            _ => QueueKind::default(),
+        };
         arguments::queue_kind(&declare.arguments, default, &declare.resource())
     }
 

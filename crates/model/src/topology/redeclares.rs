@@ -39,8 +39,11 @@ impl Topology {
     #[doc(hidden)]
     #[must_use]
     pub fn strict_declare(&self, command: &Command) -> Option<Command> {
+        if !self.relaxes_redeclares {
+            return None;
+        }
         let Command::DeclareQueue(declare) = command.inner() else { return None };
-        let vhost = self.vhost(&declare.vhost).filter(|_| self.relaxes_redeclares)?;
+        let vhost = self.vhost(&declare.vhost)?;
         if vhost.queue_deletion(&declare.name).is_some() || vhost.declared(declare).is_ok() {
             return None;
         }

@@ -60,8 +60,10 @@ impl Topology {
             }
         };
         let divisor = if matches!(work, Work::Declare(..)) { DECLARE_MATCHING_DIVISOR } else { 1 };
-        let bound = self.bound(MATCHING_MS).filter(|_| self.is_bounded(command));
-        let bound = bound.map(|ms| Duration::from_millis(ms) / divisor);
+        let bound = match self.bound(MATCHING_MS) {
+            Some(ms) if self.is_bounded(command) => Some(Duration::from_millis(ms) / divisor),
+            _ => None,
+        };
         Some(Rehearsal { work, bound, stopwatch: self.capacity.stopwatch })
     }
 

@@ -286,7 +286,7 @@ impl PendingHop {
             (entry.outgoing.len(), copies.collect())
         };
         let mut notes = notes_on(entry, message, !reached.is_empty());
-        let mut alternate = entry.meta.alternate.clone().filter(|_| reached.is_empty());
+        let mut alternate = if reached.is_empty() { entry.meta.alternate.clone() } else { None };
         if let Some(missing) = alternate.take_if(|name| vhost.exchange(name).is_none()) {
             notes.push(format!("Its alternate exchange '{missing}' does not exist."));
         }
@@ -371,7 +371,9 @@ fn notes_on(entry: &ExchangeEntry, message: &Routable<'_>, has_targets: bool) ->
     if exchange.internal {
         notes.push("It is internal, so clients cannot publish to it directly.".to_owned());
     }
-    if let Some(ms) = delay::delay_of(message.headers).filter(|_| exchange.kind.delays()) {
+    if exchange.kind.delays()
+        && let Some(ms) = delay::delay_of(message.headers)
+    {
         notes.push(format!("It routes the message after a delay of {ms} ms."));
     }
     if exchange.routing_kind() == ExchangeKind::Deduplication {

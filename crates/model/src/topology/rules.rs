@@ -122,20 +122,30 @@ impl Vhost {
 
     /// Returns the dead-letter queue of a destination, if it has one and wants its rules' faults.
     fn queue_for_faults(&self, target: Target) -> Option<QueueId> {
-        let queue = &self.queues.at(target.slot()).filter(|_| !target.is_exchange())?.meta;
-        let is_wanted = queue.arguments.get(DEAD_LETTER_FAULTS) != Some(&Value::Bool(false));
-        self.dead_letter_queue(queue).filter(|_| is_wanted)
+        if target.is_exchange() {
+            return None;
+        }
+        let queue = &self.queues.at(target.slot())?.meta;
+        if queue.arguments.get(DEAD_LETTER_FAULTS) == Some(&Value::Bool(false)) {
+            return None;
+        }
+        self.dead_letter_queue(queue)
     }
 
     /// Returns the queue to which a queue dead-letters through the default exchange.
     fn dead_letter_queue(&self, queue: &QueueMeta) -> Option<QueueId> {
         let letters = queue.settings.dead_letter.as_ref().filter(|it| it.exchange.is_empty());
         let name = letters?.routing_key.as_ref()?;
-        let is_internal = super::vhost::is_backing_queue_name(name.as_bytes());
-        self.live_queue(self.queues.slot(&**name).filter(|_| !is_internal)?)
+        if super::vhost::is_backing_queue_name(name.as_bytes()) {
+            return None;
+        }
+        self.live_queue(self.queues.slot(&**name)?)
     }
 
     fn live_queue(&self, slot: u32) -> Option<QueueId> {
-        Some(self.queues.at(slot).filter(|_| !self.deleting.contains_key(&slot))?.meta.id)
+        if self.deleting.contains_key(&slot) {
+            return None;
+        }
+        Some(self.queues.at(slot)?.meta.id)
     }
 }

@@ -72,7 +72,10 @@ impl Applied {
                 _ => {}
             }
         }
-        Some((declare.filter(|_| !bindings.is_empty())?, bindings))
+        if bindings.is_empty() {
+            return None;
+        }
+        Some((declare?, bindings))
     }
 
     /// Returns the commands to send to peers for a command that was [submitted](Topology::submit)

@@ -165,7 +165,7 @@ impl Admission {
                 member.incarnation < peer.incarnation
                     || member.incarnation == peer.incarnation && member.is_live()
             });
-            if let Some(open) = peer.open.get(account).filter(|_| is_live) {
+            if is_live && let Some(open) = peer.open.get(account) {
                 total.n_connections += open.n_connections;
                 total.n_channels += open.n_channels;
             }
@@ -247,8 +247,8 @@ impl Admission {
     /// Returns this node's incarnation, if it has peers that understand reports.
     fn reporting_incarnation(&self) -> Option<Incarnation> {
         let peers = self.state.peers();
-        let membership = peers.membership().filter(|_| peers.is_cluster_at(FeatureLevel::V3))?;
-        Some(membership.incarnation)
+        let membership = peers.membership()?;
+        peers.is_cluster_at(FeatureLevel::V3).then_some(membership.incarnation)
     }
 
     fn broadcast(&self, report: &ClientReport) {

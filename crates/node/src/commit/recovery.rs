@@ -101,7 +101,10 @@ impl QueueRecovery {
         let stored = exchanges.iter().filter_map(|cell| {
             let (vhost, name) = &cell.name;
             let exchange = topology.vhost(vhost)?.exchange(name)?;
-            let own = exchange.backing_queue().filter(|_| !exchange.kind.delays())?;
+            if exchange.kind.delays() {
+                return None;
+            }
+            let own = exchange.backing_queue()?;
             Some((Arc::clone(cell), self.state.queues().get(topology.queue(vhost, &own)?.id)?))
         });
         stored.collect()
@@ -207,7 +210,7 @@ impl QueueRecovery {
                 .restore_replica(&cell, me, recovery, driver, turn));
         }
         // Nor does it to a former replica: a follower does not know what its leader has delivered.
-        if let Some(delivered) = delivered.filter(|_| !was_replica) {
+        if !was_replica && let Some(delivered) = delivered {
             recovery.set_delivered(delivered);
         }
         if was_replica {

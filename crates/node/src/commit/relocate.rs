@@ -136,11 +136,10 @@ impl LogRelocator {
         let is_moved = self.pending.change(cell, |pending| {
             let mut queue = cell.queue.lock();
             let mut guard = cell.replica.lock();
-            let Some(driver) =
-                guard.as_mut().filter(|_| cell.journal.is_current(generation, Scope::Data))
-            else {
+            let Some(driver) = guard.as_mut() else { return false };
+            if !cell.journal.is_current(generation, Scope::Data) {
                 return false;
-            };
+            }
             if repeated.begins {
                 driver.forget_records(&mut queue);
             }

@@ -176,7 +176,10 @@ impl Window {
     pub(super) fn plan_settled_retirement(&mut self) -> bool {
         let settled = Vec::from_iter(self.records.iter().take_while(|it| it.needs_no_chunks()));
         let freed: u64 = settled.iter().map(|record| record.disk_bytes()).sum();
-        let Some(last) = settled.last().filter(|_| freed >= self.step()) else { return false };
+        if freed < self.step() {
+            return false;
+        }
+        let Some(last) = settled.last() else { return false };
         let (end, mut all) = (last.gcn.next(), last_ops(settled.into_iter()));
         all.retain(|ops| !ops.is_retired());
         let cost = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).sum();

@@ -51,7 +51,10 @@ impl StoredKeys {
 
     /// Stores the keys that `exchange` has committed.
     pub(super) fn append(&self, exchange: &ExchangeCell, keys: &[StampedKey], now: Timestamp) {
-        let Some(store) = self.store.get().filter(|_| self.stores(exchange)) else { return };
+        let Some(store) = self.store.get() else { return };
+        if !self.stores(exchange) {
+            return;
+        }
         // Under this lock the exchange is not removed, so its keys cannot outlive it.
         let _topology = self.state.topology().read();
         let current = self.state.exchanges().find(&exchange.name.0, &exchange.name.1);
@@ -64,7 +67,9 @@ impl StoredKeys {
 
     /// The caller holds the topology's write lock.
     pub(super) fn remove(&self, exchange: &ExchangeCell) {
-        if let Some(store) = self.store.get().filter(|_| self.stores(exchange)) {
+        if let Some(store) = self.store.get()
+            && self.stores(exchange)
+        {
             store.remove(&exchange.name);
         }
     }

@@ -142,8 +142,10 @@ impl ReplicaLog {
         }
         self.send_messages(cell.id, sends);
         // A leader that is cut off must leave its followers in sync, so that they can take over.
-        for change in changes.into_iter().filter(|_| !self.peers.seems_isolated(now)) {
-            self.proposer.propose_isr_change(change, now);
+        for change in changes {
+            if !self.peers.seems_isolated(now) {
+                self.proposer.propose_isr_change(change, now);
+            }
         }
         if let Some(transfer) = driver.replica_mut().and_then(Replica::take_transfer) {
             tracing::info!(

@@ -24,7 +24,10 @@ pub(crate) fn handover(
     leader: NodeId,
     blocked_ms: u64,
 ) -> Option<ClusterCommand> {
-    let assignment = metadata.queue(queue).filter(|_| blocked_ms >= HANDOVER_AFTER_MS)?;
+    if blocked_ms < HANDOVER_AFTER_MS {
+        return None;
+    }
+    let assignment = metadata.queue(queue)?;
     let later = assignment.in_sync().skip_while(|node| *node != leader);
     let mut in_turn = later.chain(assignment.in_sync());
     let to = in_turn.find(|node| *node != leader && metadata.is_live(*node))?;

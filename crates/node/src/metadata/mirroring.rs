@@ -109,7 +109,9 @@ impl Mirroring {
                 let _queue = cell.queue.lock();
                 self.deletions.decide_deletion(&cell)
             };
-            deletion.into_iter().for_each(|it| self.deletions.propose_deletion(it, now));
+            if let Some(deletion) = deletion {
+                self.deletions.propose_deletion(deletion, now);
+            }
         }
     }
 

@@ -139,7 +139,10 @@ impl PeerAcks {
             return lowest(expected);
         }
         let linked = self.peers.reachable_nodes();
-        lowest(&linked).filter(|_| expected.iter().all(|node| linked.contains(node)))
+        if !expected.iter().all(|node| linked.contains(node)) {
+            return None;
+        }
+        lowest(&linked)
     }
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
@@ -229,9 +232,12 @@ impl PeerAcks {
         let (me, before) = (self.me.clone(), self.last_sent());
         let is_transient = |basic| !self.state.topology().read().is_durable_change(basic);
         let waits = command.basic().is_some_and(is_transient);
-        let then = move |outcome| match me.upgrade().filter(|_| waits) {
-            Some(me) => me.report_once_acked(before, done, outcome),
-            None => done(outcome),
+        let then = move |outcome| {
+            if waits && let Some(me) = me.upgrade() {
+                me.report_once_acked(before, done, outcome);
+            } else {
+                done(outcome);
+            }
         };
         let interest = interest.map(|interest| self.until_interrupted(interest));
         self.proposer.propose_then(command, interest, now, Box::new(then));

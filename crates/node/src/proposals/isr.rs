@@ -60,7 +60,11 @@ impl IsrProposals {
             (change, inner.now)
         };
         let this = Arc::downgrade(self);
-        let done = move |result| _ = this.upgrade().map(|this| this.complete(change, &result));
+        let done = move |result| {
+            if let Some(this) = this.upgrade() {
+                this.complete(change, &result);
+            }
+        };
         self.meta.decide(ClusterCommand::Alter(change), now, Box::new(done));
     }
 

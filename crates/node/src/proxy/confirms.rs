@@ -146,7 +146,9 @@ impl ConfirmRelay {
         let is_dead_lettered = || {
             self.state.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused())
         };
-        if let Some(refused) = refused.filter(|_| !is_dead_lettered()) {
+        if let Some(refused) = refused
+            && !is_dead_lettered()
+        {
             self.state.sample_refused(queue, refused, turn);
             self.state.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }

@@ -195,8 +195,9 @@ impl LeaderProxy {
         match call {
             // The origin repeats the flow of an unknown consumer once that has resumed.
             ProxyCall::Flow { consumer, flow, n_seen } => {
-                let cell = self.remote.consumers().queue_of(consumer);
-                if let Some(cell) = cell.filter(|_| node_of_id(consumer.0) == from) {
+                if node_of_id(consumer.0) == from
+                    && let Some(cell) = self.remote.consumers().queue_of(consumer)
+                {
                     self.executor.with_queue(&cell, turn, |queue, fx| {
                         queue.set_flow(consumer, flow, Some(n_seen), now, fx);
                     });
@@ -382,13 +383,15 @@ impl LeaderProxy {
         (request, queue): (u64, QueueId),
         turn: &mut Turn<'_>,
     ) -> ProxyResponse {
-        let known = self.executed.response(from, request);
-        let known = known.filter(|_| !Regression::PurgeRepeats.is_planted());
-        known.inspect(|_| Rare::PurgeRecognised.reached()).unwrap_or_else(|| {
-            let purge = |cell| self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
-            let n = self.state.queues().get(queue).map_or(0, purge);
-            self.executed.note_change(from, request, ProxyResponse::Purged(n))
-        })
+        if let Some(known) = self.executed.response(from, request)
+            && !Regression::PurgeRepeats.is_planted()
+        {
+            Rare::PurgeRecognised.reached();
+            return known;
+        }
+        let purge = |cell| self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
+        let n = self.state.queues().get(queue).map_or(0, purge);
+        self.executed.note_change(from, request, ProxyResponse::Purged(n))
     }
 
     /// Deletes, binds or unbinds a transient queue of this node for a client of another node.

@@ -301,7 +301,8 @@ impl Producer {
 
     fn free(&mut self, bytes: usize) {
         self.bytes -= bytes;
-        if let Some(handle) = self.handle.as_ref().filter(|_| bytes > 0)
+        if bytes > 0
+            && let Some(handle) = &self.handle
             && handle.unconfirmed.release(bytes)
         {
             handle.mailbox.resume_reading();

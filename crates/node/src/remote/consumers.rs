@@ -116,7 +116,10 @@ impl Inner {
     }
 
     fn get_mut(&mut self, node: NodeId, id: ConsumerId) -> Option<&mut Subscription> {
-        self.by_id.get_mut(&id).filter(|_| node_of_id(id.0) == node)
+        if node_of_id(id.0) != node {
+            return None;
+        }
+        self.by_id.get_mut(&id)
     }
 
     fn remove(&mut self, id: ConsumerId) -> Option<Subscription> {
@@ -360,8 +363,12 @@ impl RemoteConsumers {
         let listed: BTreeSet<_> = roster.running.iter().chain(&roster.starting).collect();
         let mut ids = inner.ids(queue, node);
         ids.retain(|id| {
-            let served = inner.by_id.get_mut(id).filter(|it| !it.cancelled && !it.suspended);
-            served.filter(|_| !listed.contains(id)).map(|it| it.suspended = true).is_some()
+            let Some(subscription) = inner.by_id.get_mut(id) else { return false };
+            if subscription.cancelled || subscription.suspended || listed.contains(id) {
+                return false;
+            }
+            subscription.suspended = true;
+            true
         });
         ids
     }

@@ -158,7 +158,9 @@ impl AssignmentApplier {
         let log = driver.open();
         let handover_end = self.handover_end(log, &assignment.record, now);
         log.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
-        handover_end.into_iter().for_each(|end| log.limit_handover(end));
+        if let Some(end) = handover_end {
+            log.limit_handover(end);
+        }
         self.executor.replica_log().apply_replica_effects(cell, driver, queue, effects, now, fx);
         let (leader, epoch) = (assignment.record.leader, assignment.record.epoch);
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)

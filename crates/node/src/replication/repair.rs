@@ -211,9 +211,11 @@ impl ChunkRepair {
 
     fn reachable_donors(&self, cell: &QueueCell) -> Vec<NodeId> {
         let peers = self.state.peers();
-        let assignment = self.assignment(cell).filter(|_| peers.is_cluster_at(FeatureLevel::V3));
-        let replicas = assignment.iter().flat_map(|assignment| &assignment.replicas);
-        let nodes = replicas.map(|replica| replica.node);
+        if !peers.is_cluster_at(FeatureLevel::V3) {
+            return Vec::new();
+        }
+        let Some(assignment) = self.assignment(cell) else { return Vec::new() };
+        let nodes = assignment.replicas.iter().map(|replica| replica.node);
         nodes.filter(|node| *node != peers.me() && peers.is_reachable(*node)).collect()
     }
 
@@ -257,7 +259,10 @@ impl ChunkRepair {
         let is_waiting = inspect(cell, key, damage.fault).is_some_and(|at| !at.chunk.is_resident);
         if is_waiting && !awaited.is_empty() {
             self.warn_of_wait(key, cell, &awaited, now);
-            if let Some(assignment) = assignment.filter(|_| leads && damage.is_needed()) {
+            if leads
+                && damage.is_needed()
+                && let Some(assignment) = assignment
+            {
                 self.hand_over_below_level_3(key, cell, &assignment, now);
             }
         }
@@ -339,8 +344,10 @@ impl ChunkRepair {
     }
 
     fn warn_of_wait(&self, key: ChunkKey, cell: &QueueCell, awaited: &[NodeId], now: Timestamp) {
-        let is_due = self.table.lock().take_warning(key, now);
-        let Some(meta) = self.state.queue_meta(cell.id).filter(|_| is_due) else { return };
+        if !self.table.lock().take_warning(key, now) {
+            return;
+        }
+        let Some(meta) = self.state.queue_meta(cell.id) else { return };
         let (vhost, queue) = (&*meta.vhost, &*meta.name);
         let peers = self.state.peers();
         let nodes = peers.with_metadata(|metadata| {

@@ -183,8 +183,11 @@ impl CopyAdmission {
     ) -> Option<u64> {
         let cell = self.state.queues().get(id)?;
         let queue = cell.queue.lock();
+        if !queue.is_leader() {
+            return None;
+        }
         let guard = cell.replica.lock();
-        let leader = guard.as_ref()?.replica().filter(|_| queue.is_leader())?;
+        let leader = guard.as_ref()?.replica()?;
         let role = leader.assignment()?.replica(follower)?.role;
         Some(estimate::entry_bytes(leader, end).unwrap_or_else(|| match role {
             ReplicaRole::Learner(SyncMode::Natural) => 0,
@@ -223,7 +226,10 @@ impl CopyAdmission {
         let me = self.peers.membership()?.node;
         let metadata = self.peers.metadata();
         let assignment = metadata.queue(queue)?;
-        let replica = *assignment.replica(me).filter(|_| !assignment.is_complete(me))?;
+        if assignment.is_complete(me) {
+            return None;
+        }
+        let replica = *assignment.replica(me)?;
         let leader = assignment.leader.map(|leader| leader.node);
         Some(Learner { replica, leader, is_reported: metadata.needed_room(&replica).is_some() })
     }
@@ -253,10 +259,14 @@ impl CopyAdmission {
             }
             _ => {}
         }
-        match learner.leader.filter(|_| steps.asks) {
-            Some(leader) if self.can_ask() => self.ask(cell, leader, learner.replica),
-            Some(_) => self.copies.lock().ledger.set_size(cell.id, 0, now),
-            None => {}
+        if steps.asks
+            && let Some(leader) = learner.leader
+        {
+            if self.can_ask() {
+                self.ask(cell, leader, learner.replica);
+            } else {
+                self.copies.lock().ledger.set_size(cell.id, 0, now);
+            }
         }
     }
 
@@ -289,7 +299,9 @@ impl Copies {
         let is_waiting = self.ledger.stage(queue) == Some(Stage::Waiting);
         let needed_bytes = is_waiting.then(|| self.ledger.needed_bytes(queue, now));
         let was_stopped = std::mem::replace(&mut follower.is_stopped, is_waiting);
-        steps.stopped = needed_bytes.filter(|_| !was_stopped);
+        if !was_stopped {
+            steps.stopped = needed_bytes;
+        }
         if (is_held || self.ledger.needs_size(queue)) && is_due(follower.asked_at) {
             follower.asked_at = Some(now);
             steps.asks = true;

@@ -75,12 +75,14 @@ impl DeadLetterRouter {
         if let (Some(first), Some(topic)) = (dead.held_at, topic) {
             return self.release_scheduled(dead, first, topic, turn);
         }
-        let first = dead.held_at.filter(|_| dead.reason == DeathReason::Rejected);
-        match first.and_then(|it| Some((it, self.state.queue_meta(dead.source)?.forward_target()?)))
+        if dead.reason == DeathReason::Rejected
+            && let Some(first) = dead.held_at
+            && let Some(source) = self.state.queue_meta(dead.source)
+            && let Some(target) = source.forward_target()
         {
-            Some((first, target)) => self.forward(dead, first, &target, turn),
-            None => self.republish(dead, turn),
+            return self.forward(dead, first, &target, turn);
         }
+        self.republish(dead, turn);
     }
 
     /// Routes the due messages of a topic's schedule queue, from the position `first`. No other
@@ -408,7 +410,9 @@ impl DeadLetterRouter {
                 return queue.answer_letter(letter.position, target, answer, now, fx);
             }
             // After a failover, the next leader resends the letter and reports any drop.
-            if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
+            if queue.is_leader()
+                && let Some(cause) = dropped
+            {
                 queue.report_dropped_letter(letter.position, cause, fx);
             }
             queue.confirm_dead_letter(letter.position, is_done, now, fx);

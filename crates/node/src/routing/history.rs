@@ -33,7 +33,10 @@ impl Router {
         }
         let replay = {
             let topology = self.state.topology().read();
-            self.replay_of(&topology, spec).filter(|_| !topology.is_bound(spec))
+            if topology.is_bound(spec) {
+                return Ok(());
+            }
+            self.replay_of(&topology, spec)
         };
         let Some(Replay { to, messages, .. }) = replay else { return Ok(()) };
         let bytes = messages.iter().map(|message| size_of_copy(message.record())).sum();

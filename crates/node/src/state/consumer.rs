@@ -106,7 +106,9 @@ impl Inbox {
     /// Discards the deliveries that the client has not taken, and returns their positions.
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
-        self.share.iter_mut().for_each(CreditShare::give_unspent_back);
+        if let Some(share) = &mut self.share {
+            share.give_unspent_back();
+        }
         if let Some(grant) = &mut self.grant {
             grant.discard(self.deliveries.iter().map(|delivery| u64::from(delivery.n)).sum());
         }
@@ -116,15 +118,22 @@ impl Inbox {
     /// Returns the arguments with which a consumer resumes, in its session or its group.
     fn arguments(&self, spec: &ConsumerSpec) -> Table {
         let mut arguments = spec.arguments.clone();
-        self.session.iter().for_each(|id| SessionClaim::Owned(id).write(&mut arguments));
-        self.member.iter().for_each(|member| member.standing.write(&mut arguments));
+        if let Some(id) = &self.session {
+            SessionClaim::Owned(id).write(&mut arguments);
+        }
+        if let Some(member) = &self.member {
+            member.standing.write(&mut arguments);
+        }
         arguments
     }
 
     /// Returns how many messages at the start of a stream delivery were already received.
     fn n_duplicates(&self, delivery: &Delivery) -> u32 {
+        if !delivery.from_stream {
+            return 0;
+        }
         let last = self.deliveries.back().map(|last| positions(last).end().index());
-        let Some(next) = last.or(self.next).filter(|_| delivery.from_stream) else { return 0 };
+        let Some(next) = last.or(self.next) else { return 0 };
         let n_repeated = next.saturating_sub(delivery.first_seq.index());
         u32::try_from(n_repeated).unwrap_or(u32::MAX).min(delivery.n)
     }
@@ -227,7 +236,9 @@ impl ProxyConsumer {
         (inbox.leader, inbox.unanswered) = (to, request);
         inbox.clear();
         inbox.passed = 0;
-        inbox.grant.iter_mut().for_each(|grant| grant.restart());
+        if let Some(grant) = &mut inbox.grant {
+            grant.restart();
+        }
     }
 
     /// Records the response to a consume request.
@@ -270,7 +281,9 @@ impl ProxyConsumer {
         // A resent consume request restarts the stream at its original offset, so skip duplicates.
         let n_repeated = inbox.n_duplicates(&delivery);
         let back = (n_repeated > 0).then_some(SeqRange { n: n_repeated, ..all });
-        if let Some(grant) = inbox.grant.as_mut().filter(|_| n_repeated > 0) {
+        if n_repeated > 0
+            && let Some(grant) = inbox.grant.as_mut()
+        {
             grant.discard(n_repeated.into());
         }
         if n_repeated == delivery.n {
@@ -359,7 +372,9 @@ impl ProxyConsumer {
     /// The caller holds the lock of the inbox, which keeps flows and returns in order.
     fn send_flow(&self, inbox: &Inbox, peers: &Peers) {
         let Some((flow, n_seen)) = inbox.grant.as_ref().map(|it| it.for_leader()) else { return };
-        if let Some(leader) = inbox.leader.filter(|_| inbox.unanswered.is_none() && flow.number > 0)
+        if inbox.unanswered.is_none()
+            && flow.number > 0
+            && let Some(leader) = inbox.leader
         {
             let call = ProxyCall::Flow { consumer: self.spec.id, flow, n_seen };
             peers.send_queues().send_about(leader, Some(self.queue), call.into());
@@ -373,8 +388,10 @@ impl ProxyConsumer {
             return self.receive_member_notice(from, notice, peers);
         }
         let inbox = &mut *self.inbox.lock();
-        let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
-        let Some(grant) = inbox.grant.as_mut().filter(|_| is_current) else { return };
+        if inbox.leader != Some(from) || inbox.unanswered.is_some() {
+            return;
+        }
+        let Some(grant) = &mut inbox.grant else { return };
         let ConsumerNotice::Report(report) = notice else { return self.notify(notice) };
         let excess = grant.hold(report, &mut inbox.deliveries);
         if !excess.is_empty() {
@@ -413,8 +430,10 @@ impl ProxyConsumer {
     /// leader knows no limit for a no-ack consumer, whose deliveries wait here and are not
     /// recalled.
     pub(crate) fn channel_limit(&self) -> Option<u32> {
-        let limit = self.inbox.lock().share.as_ref().map(|share| share.credit.limit());
-        limit.filter(|_| !self.spec.no_ack)
+        if self.spec.no_ack {
+            return None;
+        }
+        self.inbox.lock().share.as_ref().map(|share| share.credit.limit())
     }
 
     /// Returns whether deliveries are blocked by the channel's prefetch limit.
@@ -463,7 +482,9 @@ impl ProxyConsumer {
         inbox.unacked.remove(row(range));
         // A message delivered by two leaders took credit twice, but is in `unacked` only once.
         let n = if inbox.unacked.is_empty() { u32::MAX } else { range.n };
-        inbox.share.iter_mut().for_each(|share| share.give_back(n));
+        if let Some(share) = &mut inbox.share {
+            share.give_back(n);
+        }
         inbox.cancelled && inbox.unacked.is_empty()
     }
 
@@ -471,7 +492,9 @@ impl ProxyConsumer {
     /// see them being settled.
     pub(crate) fn release_unacked(&self) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
-        inbox.share.iter_mut().for_each(|share| share.give_back(u32::MAX));
+        if let Some(share) = &mut inbox.share {
+            share.give_back(u32::MAX);
+        }
         ranges_of(&inbox.unacked)
     }
 

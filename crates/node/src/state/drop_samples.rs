@@ -60,7 +60,9 @@ impl DropSamples {
 
     /// Names the publisher of the batch that `queue` has just received.
     pub(crate) fn attribute(&mut self, queue: QueueId, publisher: &Arc<ConnectionHandle>) {
-        if let Some(samples) = self.sites.last_mut().filter(|_| self.last_added == Some(queue)) {
+        if self.last_added == Some(queue)
+            && let Some(samples) = self.sites.last_mut()
+        {
             samples.publisher = Some(Arc::clone(publisher));
         }
     }

@@ -69,7 +69,7 @@ impl QueueCell {
             // Until the fan-out of its dead-letter exchange is known.
             queue.limit_unparked_letters(Some(1));
         }
-        let persistence = persistence(meta, clustered).filter(|_| is_persistent);
+        let persistence = if is_persistent { persistence(meta, clustered) } else { None };
         let mut cell = Self { persistence, ..Self::detached(queue) };
         // A transient queue gets its log if it becomes mirrored.
         if !meta.id.is_transient() {

@@ -220,7 +220,9 @@ fn supersedes(next: &Routing, last: &Routing) -> bool {
 fn wake(mut inner: MutexGuard<'_, Inner>) {
     let waker = inner.waker.take();
     drop(inner);
-    waker.into_iter().for_each(Waker::wake);
+    if let Some(waker) = waker {
+        waker.wake();
+    }
 }
 
 impl SendQueues {

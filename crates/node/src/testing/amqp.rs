@@ -311,13 +311,13 @@ impl Amqp {
         let (mut rest, mut is_receiving) = (bytes.as_slice(), false);
         while let [kind, _, _, a, b, c, d, after @ ..] = rest {
             let (payload, after) = after.split_at(u32::from_be_bytes([*a, *b, *c, *d]) as usize);
-            match (kind, self.received.last_mut().filter(|_| is_receiving)) {
+            match (kind, self.received.last_mut()) {
                 (1, _) => {
                     is_receiving = matches!(payload, [0, 60, 0, 60 | 71, ..]);
                     self.read_method(payload);
                 }
-                (2, Some(message)) => message.properties = payload[12..].to_vec(),
-                (3, Some(message)) => message.body.extend_from_slice(payload),
+                (2, Some(message)) if is_receiving => message.properties = payload[12..].to_vec(),
+                (3, Some(message)) if is_receiving => message.body.extend_from_slice(payload),
                 _ => {}
             }
             rest = &after[1..];

@@ -570,7 +570,9 @@ impl World {
     pub(crate) fn copies(&self) -> String {
         let mut all = format!("{:?}\n", self.metadata());
         for (at, machine) in self.machines.iter().enumerate() {
-            if let Some(node) = self.node(at).filter(|_| self.detail.is_some()) {
+            if self.detail.is_some()
+                && let Some(node) = self.node(at)
+            {
                 let transient = node.state().topology().read().transient_commands(|_| true);
                 all += &format!("{at}: at {} {transient:?}\n", self.now);
             }
@@ -596,14 +598,18 @@ impl World {
                 _ = self.node(of).inspect(|node| node.peer_down(self.id(to), now))
             }
             Event::Silent { from, to } => {
-                _ = self.node(to).inspect(|node| node.peer_silent(self.id(from), now))
+                if let Some(node) = self.node(to) {
+                    node.peer_silent(self.id(from), now);
+                }
             }
             Event::Wakes { of, generation } => {
                 let machine = &mut self.machines[of];
-                let process = machine.process.as_mut().filter(|_| machine.generation == generation);
-                for missed in process.and_then(|process| process.missed.take()).unwrap_or_default()
+                if machine.generation == generation
+                    && let Some(process) = &mut machine.process
                 {
-                    self.handle_event(missed);
+                    for missed in process.missed.take().unwrap_or_default() {
+                        self.handle_event(missed);
+                    }
                 }
             }
             Event::Frame { from, to, path, frame } => {

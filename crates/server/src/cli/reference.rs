@@ -110,8 +110,10 @@ fn row(arg: &Arg) -> Option<String> {
         add("Default", defaults.map(|value| value.display().to_string()).collect());
     }
     add("Environment", arg.get_env().iter().map(|name| name.display().to_string()).collect());
-    let short = arg.get_short().filter(|_| arg.get_long().is_some());
-    let short = short.map(|short| format!("-{short}, ")).unwrap_or_default();
+    let short = match arg.get_short() {
+        Some(short) if arg.get_long().is_some() => format!("-{short}, "),
+        _ => String::new(),
+    };
     let name = format!("{short}{arg}").replace('|', "\\|");
     (!text.is_empty() || !arg.is_positional()).then(|| format!("| `{name}` | {} |\n", text.trim()))
 }

@@ -124,8 +124,10 @@ impl Discovery {
 
     fn create(&self) -> Result<MemberRecord, String> {
         let (mut progress, now) = (self.progress.lock(), self.clock.now());
-        let lower = progress.lower.as_ref().filter(|(_, at)| now.since(*at) < DEFER_MS);
-        if let Some((rank, _)) = lower.filter(|_| !self.settings.sources.has_seed_pod()) {
+        if let Some((rank, at)) = &progress.lower
+            && now.since(*at) < DEFER_MS
+            && !self.settings.sources.has_seed_pod()
+        {
             return Err(format!("{} is to create it", rank.name));
         }
         info!("no other node belongs to a cluster; creating a new cluster");

@@ -98,9 +98,9 @@ impl Joiner<'_> {
                 return Err(with_itself());
             }
             Ok((address, standing)) => (address, Some(standing.role)),
-            Err(error) => match error.older_release().filter(|_| self.record.is_none()) {
-                Some(address) => (address.to_owned(), None),
-                None => return Err(error.into()),
+            Err(error) => match error.older_release() {
+                Some(address) if self.record.is_none() => (address.to_owned(), None),
+                _ => return Err(error.into()),
             },
         };
         let applicant = self.applicant();
@@ -154,7 +154,10 @@ pub(super) async fn check_level(
         Err(error) if error.older_release().is_some() => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    match status["feature_level"].as_u64().filter(|_| !status["cluster"].is_null()) {
+    if status["cluster"].is_null() {
+        return Ok(());
+    }
+    match status["feature_level"].as_u64() {
         Some(level) if level > u64::from(max.0) => Err(Setback::Final(Rejection::new(format!(
             "the cluster is at feature level {level}, and this broker is held at level {max}: \
              remove cluster.feature_level_max to join, which rules out a rollback"

@@ -135,7 +135,9 @@ impl Maintenance {
             let stop = GracefulStop { me, node, consensus: Arc::clone(&self.consensus), clock };
             stop.transfer_raft_leadership().await;
         }
-        if let Some(reason) = self.restoration().filter(|_| self.is_on()) {
+        if let Some(reason) = self.restoration()
+            && self.is_on()
+        {
             return Err(ReplicaChangeError::Refused(format!(
                 "this node is in maintenance mode and refuses clients, but should not stop yet: \
                  {reason}"
@@ -200,7 +202,10 @@ impl Maintenance {
     /// Takes one step towards leading nothing. Returns whether no step is left.
     async fn move_leaders(&self) -> Result<bool, ReplicaChangeError> {
         let _proposing = self.proposing.lock().await;
-        let Some((me, state)) = self.own_state().filter(|_| self.is_on()) else { return Ok(true) };
+        let Some((me, state)) = self.own_state() else { return Ok(true) };
+        if !self.is_on() {
+            return Ok(true);
+        }
         match state {
             NodeState::Up => self.commit(ClusterCommand::Drain { node: me.node }).await?,
             NodeState::Draining => {
@@ -240,8 +245,12 @@ impl Maintenance {
 
     /// Fails at once where a proposal could only time out.
     fn require_majority(&self) -> Result<(), ReplicaChangeError> {
-        let reason = self.majority.isolation().filter(|_| self.majority.is_in_minority());
-        reason.map_or(Ok(()), |reason| Err(ReplicaChangeError::Refused(reason)))
+        if let Some(reason) = self.majority.isolation()
+            && self.majority.is_in_minority()
+        {
+            return Err(ReplicaChangeError::Refused(reason));
+        }
+        Ok(())
     }
 
     fn own_state(&self) -> Option<(Membership, NodeState)> {

@@ -101,6 +101,8 @@ async fn send(service: &HistoryService, peer: &str, changes: &[(u64, Record)]) -
     let request = PeerRequest { method: "POST".into(), path: PATH.into(), headers: vec![], body };
     let response = service.state.admin.ask_peer(peer, request).await;
     let response = response.inspect_err(|error| debug!(%error, "cannot send the history")).ok()?;
-    let text = String::from_utf8(response.body).ok().filter(|_| response.status == 200)?;
-    text.parse().ok()
+    if response.status != 200 {
+        return None;
+    }
+    String::from_utf8(response.body).ok()?.parse().ok()
 }

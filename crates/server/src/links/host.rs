@@ -171,10 +171,11 @@ impl LinkHost {
             let vhost = Arc::clone(&self.id.vhost);
             return ProgressKey::Parameter { vhost, component: SHOVEL.into(), name };
         }
-        let is_standalone = self.broker.node.membership().is_none();
+        if self.broker.node.membership().is_some() {
+            return ProgressKey::Static { name, node: own };
+        }
         let stored = self.broker.read(|topology| {
-            let nodes = topology.static_shovel_nodes(&name).filter(|_| is_standalone);
-            nodes.max_by_key(|node| **node == own).cloned()
+            topology.static_shovel_nodes(&name).max_by_key(|node| **node == own).cloned()
         });
         ProgressKey::Static { name, node: stored.unwrap_or(own) }
     }
@@ -209,8 +210,10 @@ impl Host for LinkHost {
     fn downstream_name(&self) -> String {
         let is_configured = !self.broker.config.borrow().cluster_name.is_empty();
         let stored = self.broker.read(|topology| {
-            let is_default = !is_configured && topology.global_parameter("cluster_name").is_none();
-            let vhost = topology.vhost(&self.id.vhost).filter(|_| is_default)?;
+            if is_configured || topology.global_parameter("cluster_name").is_some() {
+                return None;
+            }
+            let vhost = topology.vhost(&self.id.vhost)?;
             owner::downstream_name(vhost).map(str::to_owned)
         });
         stored.unwrap_or_else(|| self.cluster_name())

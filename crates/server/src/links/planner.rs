@@ -107,8 +107,9 @@ impl Planner {
 
     /// Waits until the placement differs from `last`, in a cluster with links.
     async fn placement_changed(&self, last: Option<&Placement>, is_in_maintenance: bool) {
-        let Some(last) = last.filter(|_| self.broker.node.membership().is_some()) else {
-            return std::future::pending().await;
+        let last = match last {
+            Some(last) if self.broker.node.membership().is_some() => last,
+            _ => return std::future::pending().await,
         };
         while self.placement(is_in_maintenance) == *last {
             sleep(LEASE_CHECK_INTERVAL).await;

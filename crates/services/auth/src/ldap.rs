@@ -142,8 +142,9 @@ impl LdapBackend {
         let looks_up = !config.dn_lookup_attribute.is_empty();
         let mut user_dn = variables.fill_bind_name(&config.user_dn_pattern);
         // A login by certificate has no password to look up its own DN with.
-        let without_password = settings.other_bind.as_ref().filter(|_| password.is_none());
-        let lookup_bind = settings.lookup_bind.as_ref().or(without_password).filter(|_| looks_up);
+        let without_password = if password.is_none() { settings.other_bind.as_ref() } else { None };
+        let lookup_bind =
+            if looks_up { settings.lookup_bind.as_ref().or(without_password) } else { None };
         if let Some(bind) = lookup_bind {
             let found = self.look_up(bind, variables).await?;
             // Without a password, only the lookup shows that the user exists.
@@ -188,7 +189,10 @@ impl LdapBackend {
         let found = self.0.directory.search(identity, search).await?.entries();
         let mut found = found
             .ok_or("auth.ldap.dn_lookup_base does not exist, is not readable or is a referral")?;
-        Ok(found.pop().filter(|_| found.is_empty()).map(|entry| entry.dn))
+        if found.len() > 1 {
+            return Ok(None);
+        }
+        Ok(found.pop().map(|entry| entry.dn))
     }
 }
 

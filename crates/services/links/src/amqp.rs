@@ -40,7 +40,7 @@ pub use request::{Binding, Reply, Request, table_of};
 use wire::{FRAME_BYTES_MAX, Wire};
 
 use crate::endpoint::{Endpoint, Endpoints};
-use crate::{Host, LinkError, Services};
+use crate::{Host, LinkError};
 
 /// The time for which a broker may leave a request unanswered. The connection then fails.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -167,8 +167,10 @@ impl Connection {
     ) -> Result<Self, LinkError> {
         let limit = endpoint.options().connect_timeout;
         let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
-        let budget = host.services().filter(|_| !endpoint.is_local());
-        let reservation = budget.map(Services::reserve_socket).transpose()?;
+        let reservation = match host.services() {
+            Some(services) if !endpoint.is_local() => Some(services.reserve_socket()?),
+            _ => None,
+        };
         let (end, agreed) = if let Some((services, identity)) =
             host.services().zip(endpoint.local_identity())
         {

@@ -224,7 +224,9 @@ impl Planner<'_> {
         for (name, shovel) in &vhost.shovels {
             let id = shovel_id(LinkKind::DynamicShovel, &vhost.name, name);
             let is_here = self.placement.holds(&id);
-            self.defined_at.extend(shovel.since.filter(|_| is_here).map(|at| (id.clone(), at)));
+            if is_here && let Some(since) = shovel.since {
+                self.defined_at.insert(id.clone(), since);
+            }
             self.add(id.clone(), is_here, || Wanted {
                 definition: Definition::Shovel(shovel.value.clone()),
                 owner: shovel.owner.clone(),

@@ -477,8 +477,10 @@ impl Shovel {
 
     async fn remove(&self, cx: &LinkContext) -> Result<(), LinkError> {
         // The progress of a dynamic shovel is deleted with its parameter.
-        let store = store_of(cx).filter(|_| cx.id.kind == LinkKind::StaticShovel);
-        if let Some(store) = store.filter(|store| store.load_progress().is_some()) {
+        if cx.id.kind == LinkKind::StaticShovel
+            && let Some(store) = store_of(cx)
+            && store.load_progress().is_some()
+        {
             store.store_progress(None).await?;
         }
         self.release_tap(cx).await

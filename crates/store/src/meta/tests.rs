@@ -181,7 +181,9 @@ fn corrupt_table(of: &Path, content: &[u8]) {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
         let at = bytes.windows(content.len()).position(|window| window == content);
-        if let Some(at) = at.filter(|_| path.extension().is_some_and(|e| e == "sst")) {
+        if path.extension().is_some_and(|e| e == "sst")
+            && let Some(at) = at
+        {
             bytes[at] ^= 0xff;
             return std::fs::write(&path, bytes).unwrap();
         }

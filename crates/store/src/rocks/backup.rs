@@ -68,7 +68,10 @@ fn copy_segments(store: &RocksStore, to: &Path, last: u64) -> Result<(), StoreEr
     let copied = || -> std::io::Result<()> {
         for entry in std::fs::read_dir(store.database())? {
             let path = entry?.path();
-            let Some(name) = path.file_name().filter(|_| is_segment(&path)) else { continue };
+            if !is_segment(&path) {
+                continue;
+            }
+            let Some(name) = path.file_name() else { continue };
             let is_written = path.extension().is_some_and(|of| of == Kind::Commits.extension())
                 && number_of(&path).is_none_or(|number| number > last);
             if is_written || std::fs::hard_link(&path, to.join(name)).is_err() {

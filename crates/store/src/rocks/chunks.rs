@@ -39,7 +39,9 @@ impl Chunks {
         if chunks.is_empty() {
             self.levels.remove(&level(key));
         }
-        dropped.into_iter().for_each(|location| self.count_out(location));
+        if let Some(location) = dropped {
+            self.count_out(location);
+        }
     }
 
     pub(super) fn remove_slot(&mut self, slot: Slot) {

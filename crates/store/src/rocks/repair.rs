@@ -216,7 +216,9 @@ impl<'a> Repairer<'a> {
             }
             let is_complete =
                 self.report.n_damaged == self.n_emptied && source.findings.has_manifest;
-            if let Some(id) = stored_id(self.source)?.filter(|_| is_complete) {
+            if let Some(id) = stored_id(self.source)?
+                && is_complete
+            {
                 self.put(Column::Default, mark::ID, &id.0.to_be_bytes())?;
             }
         }

@@ -131,7 +131,10 @@ impl Header {
 
     /// Returns the fragment that `bytes` start with, if it matches this header.
     fn verify(self, bytes: &[u8]) -> Option<Fragment<'_>> {
-        let checked = self.checked_bytes(bytes).filter(|_| (WHOLE..=LAST).contains(&self.kind))?;
+        if !(WHOLE..=LAST).contains(&self.kind) {
+            return None;
+        }
+        let checked = self.checked_bytes(bytes)?;
         (crc32c::crc32c(checked) == self.crc()).then_some(Fragment(Cow::Borrowed(checked)))
     }
 }

@@ -27,7 +27,10 @@ fn decompress_into(input: &mut Cursor<'_>, output: &mut Vec<u8>) -> Option<()> {
             return Some(());
         }
         let distance = usize::from(u16::from_le_bytes(input.array()?));
-        let from = output.len().checked_sub(distance).filter(|_| distance > 0)?;
+        if distance == 0 {
+            return None;
+        }
+        let from = output.len().checked_sub(distance)?;
         let n_matched = length(input, token & 0xf)? + MATCH_BYTES_MIN;
         // The match may overlap its own output.
         for at in from..from + usize::try_from(n_matched).ok()? {

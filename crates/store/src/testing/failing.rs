@@ -66,7 +66,7 @@ impl<S> FailingStore<S> {
     fn inject_fault(&self, call: Call) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         let writes = call != Call::Read;
-        if let Some(first) = state.first.as_ref().filter(|_| writes) {
+        if writes && let Some(first) = state.first.as_ref() {
             return Err(StoreError::Stopped { first: first.clone() });
         }
         let mut now = None;

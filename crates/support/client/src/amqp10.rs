@@ -274,10 +274,10 @@ impl Session {
 
     /// Settles received messages by their tags.
     pub fn settle(&self, tags: Range<u64>, state: DeliveryState<'_>, out: &mut BytesMut) {
-        let Some((id, tag)) = self.last_received.filter(|_| self.is_open() && !tags.is_empty())
-        else {
+        if !self.is_open() || tags.is_empty() {
             return;
-        };
+        }
+        let Some((id, tag)) = self.last_received else { return };
         assert!(tags.end <= tag + 1, "only received messages are settled");
         let [first, last] = [tags.start, tags.end - 1].map(|it| id.wrapping_sub((tag - it) as u32));
         let (role, last, state) = (Role::Receiver, Some(last), Some(state));

@@ -90,7 +90,7 @@ fn read(text: &str) -> Result<Uri, String> {
 /// port. A backslash ends a port.
 fn tidy_address(address: &str) -> String {
     let address = address.trim_end_matches(|letter| letter <= ' ').replace(['\t', '\n', '\r'], "");
-    let ipv6_end = address.find(']').filter(|_| address.starts_with('[')).unwrap_or(0);
+    let ipv6_end = if address.starts_with('[') { address.find(']').unwrap_or(0) } else { 0 };
     let Some(colon) = address[ipv6_end..].find(':').map(|at| ipv6_end + at) else { return address };
     let port_bytes = address[colon..].find('\\').unwrap_or(address.len() - colon);
     address[..if port_bytes == 1 { colon } else { colon + port_bytes }].to_owned()

@@ -99,8 +99,10 @@ pub fn alternative_name(der: &[u8], kind: NameKind, index: usize) -> Option<Stri
         _ => None,
     });
     // A malformed name would shift the positions of the others.
-    let is_intact = !names.iter().any(|name| matches!(name, GeneralName::Invalid(..)));
-    values.nth(index).flatten().filter(|_| is_intact)
+    if names.iter().any(|name| matches!(name, GeneralName::Invalid(..))) {
+        return None;
+    }
+    values.nth(index).flatten()
 }
 
 /// Parses a certificate of any X.509 version.
@@ -181,9 +183,11 @@ fn short_name(oid: &str) -> &str {
 /// Decodes an ASN.1 string of any type. Returns `None` for other values and invalid encodings.
 fn text(value: &Any<'_>) -> Option<String> {
     let characters = |width: usize| {
+        if !value.data.len().is_multiple_of(width) {
+            return None;
+        }
         let code = |unit: &[u8]| unit.iter().fold(0, |code, byte| (code << 8) | u32::from(*byte));
-        let units = value.data.chunks(width);
-        units.map(|unit| char::from_u32(code(unit)).filter(|_| unit.len() == width)).collect()
+        value.data.chunks(width).map(|unit| char::from_u32(code(unit))).collect()
     };
     match value.tag() {
         _ if value.class() != Class::Universal => None,

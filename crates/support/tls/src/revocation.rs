@@ -118,9 +118,10 @@ impl Revocation {
             CertificateError::UnknownRevocationStatus
         })?;
         let mut status = status_in(&stored);
-        let Some(downloads) = self.downloads.as_ref().filter(|_| status != Status::Revoked) else {
+        if status == Status::Revoked {
             return Ok(status);
-        };
+        }
+        let Some(downloads) = self.downloads.as_ref() else { return Ok(status) };
         // The path is valid, so a trusted CA has chosen these URLs, not the client.
         for url in list::distribution_points(&certificate) {
             let downloaded = status_in(&downloads.get(url, now)?);

@@ -192,7 +192,9 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     let missing = args.queue.iter().filter(is_missing);
     let mut incomplete: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
-    if let Some(vhost) = args.vhost.as_ref().filter(|_| queues.is_empty()) {
+    if queues.is_empty()
+        && let Some(vhost) = args.vhost.as_ref()
+    {
         let path = format!("/api/vhosts/{}", crate::verbs::path_segment(vhost));
         if from.call_optional(Method::GET, &path).await?.is_none() {
             incomplete.push(format!("{vhost}: the old broker has no such vhost"));

@@ -117,7 +117,10 @@ fn describe_error(term: &Term) -> Option<String> {
         (Term::List(_), [Term::Tuple(_), ..]) => {
             // A setting that a user named like an error has a binary as its key, not an atom.
             let is_tagged = |item: &Term| matches!(item, Term::Tuple(pair) if is_atom_first(pair));
-            let errors = items.iter().map(|item| describe_error(item).filter(|_| is_tagged(item)));
+            if !items.iter().all(is_tagged) {
+                return None;
+            }
+            let errors = items.iter().map(describe_error);
             Some(errors.collect::<Option<Vec<_>>>()?.join("; "))
         }
         _ => None,

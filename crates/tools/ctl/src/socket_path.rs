@@ -24,9 +24,9 @@ impl SocketPath {
     /// Fails if `socket` is too long and its directory cannot be opened or `/proc` is missing.
     pub fn new(socket: &Path) -> io::Result<Self> {
         let is_too_long = SocketAddr::from_pathname(socket).is_err();
-        let Some((parent, name)) = socket.parent().zip(socket.file_name()).filter(|_| is_too_long)
-        else {
-            return Ok(Self { path: socket.to_owned(), _directory: None });
+        let (parent, name) = match socket.parent().zip(socket.file_name()) {
+            Some(parts) if is_too_long => parts,
+            _ => return Ok(Self { path: socket.to_owned(), _directory: None }),
         };
         let directory = File::open(parent)?;
         let alias = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));

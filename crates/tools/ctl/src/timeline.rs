@@ -165,7 +165,9 @@ fn history_lines(History { step, points, busiest, .. }: &History) -> Vec<String>
     }
     let has_nodes = points.iter().any(|point| point.mem_used.is_some());
     let mut header = vec!["time (UTC)", "ready", "unacked", "in /s", "out /s"];
-    header.extend(["connections", "memory", "disk free"].into_iter().filter(|_| has_nodes));
+    if has_nodes {
+        header.extend(["connections", "memory", "disk free"]);
+    }
     let mut rows: Vec<Vec<String>> = vec![header.into_iter().map(str::to_owned).collect()];
     let mut expected = points[0].timestamp;
     for point in points {

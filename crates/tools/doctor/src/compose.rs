@@ -96,10 +96,12 @@ fn resembles_broker(name: &str, service: &Value) -> bool {
 fn report_shared_data(brokers: &[Deployment], report: &mut Report) {
     let data = |broker: &Deployment| {
         let own = ["LEVERET_DATA_DIR", "RABBITMQ_MNESIA_BASE", "RABBITMQ_MNESIA_DIR"];
-        let is_chosen = own.iter().any(|name| broker.variables.contains_key(*name));
+        if own.iter().any(|name| broker.variables.contains_key(*name)) {
+            return None;
+        }
         let mount = |at: &str| broker.mounts.iter().find(|it| it.target == Path::new(at));
         let mount = mount("/var/lib/rabbitmq/mnesia").or_else(|| mount("/var/lib/rabbitmq"))?;
-        mount.source.clone().filter(|_| !is_chosen)
+        mount.source.clone()
     };
     for broker in brokers {
         let source = data(broker);
@@ -192,7 +194,9 @@ impl Project<'_> {
             .variables
             .keys()
             .any(|name| name.starts_with("RABBITMQ_NODE") && name.ends_with("NAME"));
-        if let Some(host) = self.field(service, "hostname").filter(|_| !is_named) {
+        if let Some(host) = self.field(service, "hostname")
+            && !is_named
+        {
             broker.variables.insert("RABBITMQ_NODENAME".to_owned(), format!("rabbit@{host}"));
         }
     }
@@ -206,10 +210,13 @@ impl Project<'_> {
                 [source, target, ..] => (Some(source.to_owned()), Some(target.to_owned())),
                 _ => (None, Some(short.clone())),
             };
+            let Some(target) = target else { continue };
+            if source.is_some() {
+                broker.volumes.push(PathBuf::from(&target));
+            }
             // Any other source is the name of a volume.
             let is_path = |source: &String| source.starts_with('.') || source.contains('/');
-            broker.volumes.extend(target.as_ref().filter(|_| source.is_some()).map(PathBuf::from));
-            mounts.extend(target.map(|target| (target, source.filter(is_path))));
+            mounts.push((target, source.filter(is_path)));
         }
         for (kind, directory) in [("configs", "/"), ("secrets", "/run/secrets")] {
             for item in items(service.get(kind)) {

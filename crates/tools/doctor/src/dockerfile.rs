@@ -112,8 +112,11 @@ fn copies(source: &Path, (target, is_directory): &(PathBuf, bool)) -> Vec<Mount>
         (files.matching(source).unwrap_or_default(), *is_directory || is_known)
     };
     let mount = |source: PathBuf| {
-        let name = source.file_name().filter(|_| is_directory).unwrap_or_default();
-        Mount { target: target.join(name).components().collect(), source: Some(source) }
+        let mut target = target.clone();
+        if is_directory && let Some(name) = source.file_name() {
+            target.push(name);
+        }
+        Mount { target: target.components().collect(), source: Some(source) }
     };
     sources.into_iter().map(mount).collect()
 }

@@ -159,8 +159,9 @@ pub(super) fn definitions(
 
 fn refused_entry(note: &DefinitionNote, document: &Value, file: &str, report: &mut Report) {
     // An error may quote the value that it refuses.
-    let secrets = entries(document, "users").iter().filter(|_| note.section == "users");
-    let secrets = secrets.flat_map(|user| [text(user, "password"), text(user, "password_hash")]);
+    let users = if note.section == "users" { entries(document, "users") } else { &[] };
+    let secrets =
+        users.iter().flat_map(|user| [text(user, "password"), text(user, "password_hash")]);
     let secrets = secrets.filter(|secret| !secret.is_empty());
     let reason = secrets.fold(note.reason.clone(), |reason, secret| reason.replace(secret, "***"));
     let name = note.name.as_deref().unwrap_or("an entry");

@@ -57,7 +57,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         run("test_standalone_upgrade", Some((&release::LAST, &binary)))?;
         run("test_rolling_upgrade", Some((&release::LAST, &binary)))?;
     }
-    for release in release::EARLIER.iter().filter(|_| options.all) {
+    if !options.all {
+        return Ok(());
+    }
+    for release in &release::EARLIER {
         if let Some(binary) = built(checkout, release)? {
             // The probes store data that 0.1.0 does not have.
             if release.version != "0.1.0" {

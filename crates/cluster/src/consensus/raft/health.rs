@@ -127,8 +127,10 @@ pub(super) fn resign_if_unreachable(
         let is_heard = |id: &NodeId| id.0 == handler.me || controller.hears(*id, now);
         members.voter_ids().map(NodeId).partition(is_heard)
     };
-    let successor = silent.iter().find(|id| connected.contains(id));
-    let Some(&successor) = successor.filter(|_| heard.len() <= silent.len()) else { return false };
+    if heard.len() > silent.len() {
+        return false;
+    }
+    let Some(&successor) = silent.iter().find(|id| connected.contains(id)) else { return false };
     resign(handler, successor, UNREACHABLE, RESIGN_INTERVAL_MS, now)
 }
 

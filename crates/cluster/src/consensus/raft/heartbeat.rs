@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::Thread;
 use std::time::Duration;
 
 use leveret_model::Timestamp;
@@ -193,7 +192,9 @@ impl HeartbeatTask {
                 shared.long_lease.lock().note_grant(sent_at);
             }
             self.until.store(lease.until().0, Ordering::Release);
-            shared.lease_watcher.lock().iter().for_each(Thread::unpark);
+            if let Some(watcher) = &*shared.lease_watcher.lock() {
+                watcher.unpark();
+            }
         }
     }
 
@@ -266,10 +267,12 @@ impl HeartbeatTask {
             let is_gone = |node| network.as_ref().is_some_and(|transport| transport.is_gone(node));
             handler.shared.with_metadata(|metadata| controller.tick(metadata, is_gone, now))
         };
-        if !has_lease {
+        let commands = if has_lease {
+            commands.unwrap_or_default()
+        } else {
             health::resign_if_cut_off(handler, now);
-        }
-        let commands = commands.filter(|_| has_lease).unwrap_or_default();
+            Vec::new()
+        };
         if health::resign_if_unreachable(self, &commands, now) {
             return;
         }

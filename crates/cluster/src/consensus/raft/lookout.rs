@@ -92,7 +92,7 @@ impl Lookout {
         }
         let n_members = peers.len() + 1;
         peers.retain(|(node, _)| scope == Scope::All || connected.contains(node));
-        let recorded = self.recorded.clone().filter(|_| scope == Scope::All);
+        let recorded = if scope == Scope::All { self.recorded.clone() } else { None };
         let addresses = peers.into_iter().map(|(_, address)| address).chain(recorded.clone());
         let sighted = self.sight(addresses.collect()).await;
         let (mut found, peers): (Vec<_>, Vec<_>) =

@@ -111,10 +111,13 @@ impl Topology {
 impl QueueChange {
     /// Describes the change for the timeline.
     pub(crate) fn summary(&self) -> String {
-        let Some(before) = self.expected.as_ref().filter(|_| self.changes_arguments()) else {
-            let fate =
-                if self.history.former.is_empty() { "no longer accepted" } else { "imported" };
-            return format!("its former arguments are {fate}");
+        let before = match &self.expected {
+            Some(before) if self.changes_arguments() => before,
+            _ => {
+                let fate =
+                    if self.history.former.is_empty() { "no longer accepted" } else { "imported" };
+                return format!("its former arguments are {fate}");
+            }
         };
         let describe = |name: &str| match self.arguments.get(name) {
             Some(value) => format!("{name} was set to {}", text_of(value)),

@@ -103,7 +103,7 @@ impl ConsumerHandler {
         turn: &mut Turn<'_>,
     ) {
         let (now, is_own) = (turn.now, node_of_id(consumer.0) == from);
-        if let Some(cell) = self.state.queues().get(queue).filter(|_| is_own) {
+        if is_own && let Some(cell) = self.state.queues().get(queue) {
             self.executor
                 .with_queue(&cell, turn, |queue, fx| queue.rest_consumer(consumer, ms, now, fx));
         }

@@ -142,7 +142,7 @@ impl RollCallDriver {
         for node in nodes {
             for queue in self.remote.consumers().queues_of(node) {
                 let is_unmirrored = self.peers.metadata().queue(queue).is_none();
-                if let Some(cell) = self.state.queues().get(queue).filter(|_| is_unmirrored) {
+                if is_unmirrored && let Some(cell) = self.state.queues().get(queue) {
                     self.suspend_consumers(&cell, node, ANY_EPOCH, &mut turn);
                     self.waiting.add(queue, node);
                     self.waiting.notify(queue);
@@ -258,9 +258,12 @@ impl RollCallDriver {
         roster: &Roster,
         turn: &mut Turn<'_>,
     ) {
+        let Some(cell) = self.state.queues().get(queue) else { return };
         // Ignore a roster from another epoch; the roll call is repeated.
-        let cell = self.state.queues().get(queue).filter(|_| epoch == self.peers.epoch_of(queue));
-        let (Some(cell), now) = (cell, turn.now) else { return };
+        if epoch != self.peers.epoch_of(queue) {
+            return;
+        }
+        let now = turn.now;
         // The frame may have overtaken the thread that applies the election.
         self.start_roll_call_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {

@@ -62,8 +62,9 @@ impl LookupHandler {
     ) -> (Epoch, Progress) {
         let (peers, now) = (self.state.peers(), turn.now);
         let is_served = peers.leads(queue) && peers.has_majority(queue);
-        let Some(cell) = self.state.queues().get(queue).filter(|_| is_served) else {
-            return (peers.epoch_of(queue), Progress::Waiting);
+        let cell = match self.state.queues().get(queue) {
+            Some(cell) if is_served => cell,
+            _ => return (peers.epoch_of(queue), Progress::Waiting),
         };
         let room = stored::reference_room(&self.state, queue, lookup);
         self.executor.with_queue(&cell, turn, |queue, fx| {

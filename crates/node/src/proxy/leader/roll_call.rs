@@ -192,7 +192,9 @@ impl RollCalls {
 
     /// Records a node's roster, which may precede some of its consumers.
     pub(super) fn note_roster(&mut self, queue: QueueId, node: NodeId) {
-        self.missing(queue, node).into_iter().for_each(|missing| missing.held = Held::Known);
+        if let Some(missing) = self.missing(queue, node) {
+            missing.held = Held::Known;
+        }
     }
 
     fn missing(&mut self, queue: QueueId, node: NodeId) -> Option<&mut Missing> {

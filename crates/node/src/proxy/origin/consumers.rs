@@ -236,13 +236,17 @@ impl ProxyConsumers {
     ) -> Result<(), BrokerError> {
         if consumer.is_member() {
             // It has stayed in the proxy until now, so that it has missed no settlement.
-            let proxy = self.proxies.get(cell.id);
-            proxy.iter().for_each(|it| _ = it.state.lock().consumers.remove(&consumer.spec.id));
+            if let Some(proxy) = self.proxies.get(cell.id) {
+                proxy.state.lock().consumers.remove(&consumer.spec.id);
+            }
         }
         let spec = consumer.local_spec();
-        let Some(proxy) = self.proxies.get(cell.id).filter(|_| consumer.is_announced()) else {
-            cell.check_not_deleting(queue)?;
-            return queue.consume(spec, now, fx);
+        let proxy = match self.proxies.get(cell.id) {
+            Some(proxy) if consumer.is_announced() => proxy,
+            _ => {
+                cell.check_not_deleting(queue)?;
+                return queue.consume(spec, now, fx);
+            }
         };
         let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
         // The client may have settled some of its messages since the leader changed.

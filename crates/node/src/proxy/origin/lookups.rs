@@ -218,7 +218,9 @@ impl Lookups {
                 let Inner { writes, waiting, .. } = &mut *self.inner.lock();
                 writes.replace(target, step).and_then(|earlier| waiting.remove(&earlier))
             };
-            replaced.into_iter().for_each(|(_, earlier)| self.finish(earlier, Ok(REPLACED)));
+            if let Some((_, earlier)) = replaced {
+                self.finish(earlier, Ok(REPLACED));
+            }
         }
         self.attempt(open, turn);
     }
@@ -436,7 +438,9 @@ impl Lookups {
         let account = (open.asker.connection(), open.work.pool());
         {
             let Inner { weights, writes, .. } = &mut *self.inner.lock();
-            open.target.iter().for_each(|target| writes.finish(target, open.first_step));
+            if let Some(target) = &open.target {
+                writes.finish(target, open.first_step);
+            }
             let Some(total) = weights.get_mut(&account) else {
                 unreachable!("an open lookup is counted")
             };

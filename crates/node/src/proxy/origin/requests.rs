@@ -144,7 +144,7 @@ impl Requester {
                                 message,
                                 ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
                             );
-                        if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
+                        if follows_publishes && let Some(state) = state.as_mut() {
                             self.publishes.flush_publishes((node, queue), state, connection);
                         }
                         match message {

@@ -24,7 +24,9 @@ fn source(cluster: &Cluster, is_durable: bool, max_length: Option<i32>) -> Queue
     declare.durable = is_durable;
     declare.arguments.insert("x-dead-letter-exchange", "");
     declare.arguments.insert("x-dead-letter-routing-key", "dead");
-    max_length.into_iter().for_each(|n| declare.arguments.insert("x-max-length", n));
+    if let Some(n) = max_length {
+        declare.arguments.insert("x-max-length", n);
+    }
     let declared = cluster.propose(1, Command::DeclareQueue(declare));
     let Outcome::QueueDeclared { queue, .. } = declared else { panic!("{declared:?}") };
     cluster.flow();

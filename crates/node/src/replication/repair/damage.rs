@@ -253,8 +253,10 @@ impl DamageTable {
     }
 
     fn next_visit(&self) -> Option<Timestamp> {
-        let first = self.schedule.first().filter(|_| self.attempts.len() < ATTEMPTS_MAX);
-        first.map(|(due, _)| *due)
+        if self.attempts.len() >= ATTEMPTS_MAX {
+            return None;
+        }
+        self.schedule.first().map(|(due, _)| *due)
     }
 
     /// Moves a scheduled chunk before all others.

@@ -76,7 +76,7 @@ impl SnapshotThrottle {
 
     fn advance(&mut self, now: Timestamp) {
         let age = self.age(now);
-        let rate = self.bytes.checked_div(age).filter(|_| age >= PAUSE_MS);
+        let rate = if age >= PAUSE_MS { self.bytes.checked_div(age) } else { None };
         match (self.phase, rate) {
             (_, Some(..RATE_MIN)) => {
                 self.publish_rate = 0;

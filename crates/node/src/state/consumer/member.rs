@@ -56,7 +56,9 @@ impl ProxyConsumer {
     pub(crate) fn inherit_held(&self, held: &[SeqRange], has_settled: bool) {
         let inbox = &mut *self.inbox.lock();
         held.iter().for_each(|range| inbox.unacked.insert(row(*range)));
-        inbox.member.iter_mut().filter(|_| has_settled).for_each(RelayedMember::yield_turn);
+        if has_settled && let Some(member) = &mut inbox.member {
+            member.yield_turn();
+        }
     }
 
     /// Records how the client has settled some deliveries.
@@ -73,8 +75,10 @@ impl ProxyConsumer {
     /// Passes on a notice from the node `from`, unless it predates the member's last resume.
     pub(crate) fn receive_member_notice(&self, from: NodeId, notice: MemberNotice, peers: &Peers) {
         let inbox = &mut *self.inbox.lock();
-        let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
-        let Some(member) = inbox.member.as_mut().filter(|_| is_current) else { return };
+        if inbox.leader != Some(from) || inbox.unanswered.is_some() {
+            return;
+        }
+        let Some(member) = &mut inbox.member else { return };
         member.apply(notice);
         if let MemberNotice::Started { offset } = notice {
             inbox.next = Some(offset);

@@ -68,5 +68,8 @@ pub(super) fn repeat_window(log: &Replica, queue: &mut Queue, fx: &mut Effects) 
 }
 
 fn window_complete_from(queue: &Queue) -> Option<OpIndex> {
-    queue.window_complete_from().filter(|_| !Regression::JoinsWithoutWindow.is_planted())
+    if Regression::JoinsWithoutWindow.is_planted() {
+        return None;
+    }
+    queue.window_complete_from()
 }

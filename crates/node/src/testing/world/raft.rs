@@ -61,11 +61,10 @@ impl World {
 
     pub(super) fn apply_entries(&mut self, of: usize, generation: u32, upto: usize) {
         let machine = &mut self.machines[of];
-        let Some(process) =
-            machine.process.as_mut().filter(|_| machine.generation == generation && !machine.away)
-        else {
+        if machine.generation != generation || machine.away {
             return;
-        };
+        }
+        let Some(process) = machine.process.as_mut() else { return };
         if self.detail.is_some_and(|it| process.n_applied + it.snapshot_lag <= upto) {
             return self.install_snapshot(of);
         }

@@ -115,7 +115,7 @@ impl Api {
                 endpoints.has_this_pod = true;
                 continue;
             }
-            let by_name = pod.filter(|_| self.get("address_type") == Some("hostname"));
+            let by_name = if self.get("address_type") == Some("hostname") { pod } else { None };
             let by_name = by_name.map(|pod| join_address(&format!("{pod}{suffix}"), self.port));
             let mut addresses = by_name.into_iter().chain(ip.map(|ip| join_address(ip, self.port)));
             if let Some(address) = addresses.next() {

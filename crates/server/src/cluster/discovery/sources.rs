@@ -93,8 +93,10 @@ impl Sources {
     fn n_parallel(&self) -> Option<usize> {
         let can_ask =
             self.api.is_some() || self.pod.as_ref().is_some_and(|pod| pod.siblings.len() > 1);
-        let size = self.formation.size_hint.filter(|_| can_ask && !self.formation.is_ordered);
-        size.map(|size| size.min(NODES_MAX))
+        if !can_ask || self.formation.is_ordered {
+            return None;
+        }
+        self.formation.size_hint.map(|size| size.min(NODES_MAX))
     }
 
     async fn list_seeds(&self) -> (List, Vec<Candidate>, Option<String>) {

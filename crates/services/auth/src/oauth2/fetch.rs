@@ -161,7 +161,8 @@ fn key_set_url(source: &HttpUrl, document: &[u8]) -> Result<HttpUrl, String> {
     if source.is_https() && !url.is_https() {
         return Err(format!("the jwks_uri of an https issuer must be https, not {url}"));
     }
-    let login = source.credentials().filter(|_| url.as_url().origin() == source.as_url().origin());
+    let is_same_origin = url.as_url().origin() == source.as_url().origin();
+    let login = if is_same_origin { source.credentials() } else { None };
     Ok(url.with_credentials(login.map(|(user, password)| (user.to_owned(), password.to_owned()))))
 }
 

@@ -170,7 +170,7 @@ impl Settings<'_> {
             && own.provider_url.as_ref().is_none_or(|url| *url == web.provider_url)
             && own.metadata_url.as_ref().is_none_or(|url| *url == web.metadata_url);
         let is_same_client = web.client_id.is_empty() || client_id == web.client_id;
-        let inherited = Some(&web.client_secret).filter(|_| is_same_provider && is_same_client);
+        let inherited = (is_same_provider && is_same_client).then_some(&web.client_secret);
         let secret = own.client_secret.as_ref().or(inherited).filter(|it| !it.0.is_empty());
         let discovery = self.discovery(provider)?;
         let known = discovery.as_ref().or_else(|| overrides.complete().map(|(_, token)| token));
@@ -179,7 +179,7 @@ impl Settings<'_> {
         let internal_discovery = issuer.filter(|url| url.as_url() != server.as_url());
         let login = own.authorization_endpoint_params.as_ref();
         let login_params = login.unwrap_or(&web.authorization_endpoint_params).clone();
-        let inherited = Some(&web.token_endpoint_params).filter(|_| is_same_provider);
+        let inherited = is_same_provider.then_some(&web.token_endpoint_params);
         let token_params =
             own.token_endpoint_params.as_ref().or(inherited).cloned().unwrap_or_default();
         let mut names = login_params.keys().chain(token_params.keys());

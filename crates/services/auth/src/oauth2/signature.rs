@@ -40,8 +40,11 @@ enum Scheme {
 impl KeyVerifier {
     /// Refuses an algorithm of another family, so a public key can never act as an HMAC secret.
     fn new(algorithm: Algorithm, key: &DecodingKey) -> Result<Self> {
-        let scheme = Scheme::of(algorithm).filter(|_| key.family() == algorithm.family());
-        Ok(Self { algorithm, scheme: scheme.ok_or(ErrorKind::InvalidAlgorithm)?, key: key.clone() })
+        if key.family() != algorithm.family() {
+            return Err(ErrorKind::InvalidAlgorithm.into());
+        }
+        let scheme = Scheme::of(algorithm).ok_or(ErrorKind::InvalidAlgorithm)?;
+        Ok(Self { algorithm, scheme, key: key.clone() })
     }
 }
 

@@ -190,7 +190,9 @@ impl Local {
             Response::Cancelled => return handle(Event::Cancelled),
             Response::Opened => return control.on_reply(channel, Reply::default(), self),
             Response::Done(TopologyReply { queue, n_messages, n_consumers, description }) => {
-                description.into_iter().for_each(|it| control.set_description(it));
+                if let Some(description) = description {
+                    control.set_description(description);
+                }
                 let n_messages = u32::try_from(n_messages).unwrap_or(u32::MAX);
                 let reply =
                     queue.map(|it| Reply { queue: it.to_string(), n_messages, n_consumers });

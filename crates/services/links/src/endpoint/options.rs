@@ -107,7 +107,8 @@ impl Options {
             }
             "server_name_indication" => {
                 tls.omits_sni = value == "disable";
-                tls.server_name = Some(decode(value, key)?).filter(|_| !tls.omits_sni);
+                let name = decode(value, key)?;
+                tls.server_name = if tls.omits_sni { None } else { Some(name) };
             }
             _ if amqp10::KEYS.contains(&key) => {
                 let value = decode(value, key).unwrap_or_else(|_| value.to_owned());

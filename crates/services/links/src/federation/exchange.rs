@@ -188,7 +188,8 @@ impl ExchangeLink {
         let since = *self.memory.lock().taken_since.get_or_insert_with(Instant::now);
         // The default name is a node name, which all brokers on one host have.
         let is_default_name = cx.host.downstream_name().contains('@');
-        let own = own.filter(|_| is_default_name || since.elapsed() >= PREDECESSOR_WAIT);
+        let may_use_own = is_default_name || since.elapsed() >= PREDECESSOR_WAIT;
+        let own = if may_use_own { own } else { None };
         let own = own.ok_or_else(|| {
             LinkError::new(format!(
                 "upstream queue '{}' has another consumer; unless that is a lost connection, \

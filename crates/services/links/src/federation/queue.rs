@@ -221,7 +221,7 @@ impl Link for QueueLink {
             let lease = Lease {
                 renewal: self.source.renewal(found),
                 expires_ms: found.expires_ms,
-                demand: transfer.active.clone().filter(|_| self.queue.expires),
+                demand: if self.queue.expires { transfer.active.clone() } else { None },
             };
             tokio::select! {
                 biased;

@@ -197,8 +197,12 @@ impl Side {
 
     /// Checks the parts of the URIs that only AMQP 1.0 reads.
     fn check_uris(&self, key: &str) -> Result<(), LinkError> {
-        let mut endpoints = self.endpoints.iter().filter(|_| self.is_amqp_1());
-        endpoints.try_for_each(|it| it.amqp10().map(drop)).map_err(|error| error.context(key))
+        if self.is_amqp_1() {
+            for endpoint in self.endpoints.iter() {
+                endpoint.amqp10().map_err(|error| error.context(key))?;
+            }
+        }
+        Ok(())
     }
 }
 

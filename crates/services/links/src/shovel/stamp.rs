@@ -166,7 +166,7 @@ pub(super) fn forwarder(definition: &Definition, cx: &LinkContext) -> Forwarder 
         ("x-opt-shovel-name", cx.id.name.to_string()),
     ];
     Forwarder {
-        names: names.into_iter().filter(|_| definition.adds_forward_headers).collect(),
+        names: if definition.adds_forward_headers { names.into() } else { Vec::new() },
         clock: definition.adds_timestamp_header.then(|| Arc::clone(&cx.host)),
     }
 }

@@ -82,7 +82,10 @@ impl Progress {
     /// Stores the record if it has changed.
     pub(crate) async fn store(&self, cx: &LinkContext) -> Result<(), LinkError> {
         let (record, stored) = (self.record(), *self.0.stored.borrow());
-        let Some(store) = store_of(cx).filter(|_| record.revision > stored) else { return Ok(()) };
+        if record.revision <= stored {
+            return Ok(());
+        }
+        let Some(store) = store_of(cx) else { return Ok(()) };
         let revision = record.revision;
         let result = store.store_progress(Some(record)).await;
         result.map_err(|error| error.context("cannot store the progress"))?;
@@ -125,7 +128,11 @@ impl Progress {
 
     /// Updates the countdown, if there is one.
     pub(crate) fn set_remaining(&self, n: u64) {
-        self.update(|record| record.countdown.iter_mut().for_each(|it| it.n_remaining = n));
+        self.update(|record| {
+            if let Some(countdown) = &mut record.countdown {
+                countdown.n_remaining = n;
+            }
+        });
         self.hurry();
     }
 

@@ -215,7 +215,7 @@ impl Publisher {
 
     /// Returns the last refusal, until a message has been accepted after it.
     pub(super) fn refusal(&self) -> Option<Refusal> {
-        self.refusal.filter(|_| self.streak == 0)
+        if self.streak == 0 { self.refusal } else { None }
     }
 
     /// Returns whether the buffered frames end inside a message.

@@ -226,8 +226,11 @@ impl<'a> TransferSession<'a> {
 
     /// Gives up the destination's connection, and keeps its unconfirmed messages for the next one.
     fn begin_outage(&mut self, error: &LinkError) {
-        let closable = self.destination.take().filter(|_| !self.publisher.is_inside_message());
-        self.outage.begin(error, closable);
+        if self.publisher.is_inside_message() {
+            // A connection cannot send a close in the middle of a message.
+            self.destination = None;
+        }
+        self.outage.begin(error, self.destination.take());
         self.settings.progress.set_rejected(is_rejection(error.reply_code()));
         self.window.forget_destination();
         self.publisher = Publisher::new(&self.settings, self.unroutable.is_some());
@@ -298,10 +301,11 @@ impl<'a> TransferSession<'a> {
             }
             return true;
         }
-        let calls = self.calls.as_mut().filter(|_| self.ending.is_none());
-        let Some((requests, responder)) = calls.and_then(|calls| calls.poll_next(cx)) else {
+        if self.ending.is_some() {
             return false;
-        };
+        }
+        let Some(calls) = &mut self.calls else { return false };
+        let Some((requests, responder)) = calls.poll_next(cx) else { return false };
         self.source.start_call(&requests);
         self.call = Some(Call::Forwarded(responder));
         true
@@ -424,9 +428,9 @@ impl<'a> TransferSession<'a> {
     }
 
     fn send_acks(&mut self) {
-        let stored = self.stored.as_ref().filter(|_| self.intake.is_stream());
-        let Some(stored) = stored.map(|revision| *revision.borrow()) else {
-            return self.window.ack_prefix(self.ack_end(), &mut self.source);
+        let stored = match &self.stored {
+            Some(revision) if self.intake.is_stream() => *revision.borrow(),
+            _ => return self.window.ack_prefix(self.ack_end(), &mut self.source),
         };
         if let Some(tag) = self.window.take_prefix(self.ack_end()) {
             self.report_counts();
@@ -576,7 +580,10 @@ impl<'a> TransferSession<'a> {
         }
         self.note_ending(result.as_ref().err().and_then(LinkError::reply_code));
         self.report_counts();
-        let destination = self.destination.filter(|_| !self.publisher.is_inside_message());
+        if self.publisher.is_inside_message() {
+            self.destination = None;
+        }
+        let destination = self.destination;
         tokio::join!(self.source.close(), async {
             if let Some(destination) = destination {
                 destination.close().await;

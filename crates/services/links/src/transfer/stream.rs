@@ -88,9 +88,10 @@ impl Stream<'_> {
     /// Returns the position, or the first offset if the stream is another one.
     async fn check(&mut self, old: StreamPosition) -> Result<(i64, Option<Landmark>), LinkError> {
         let has_other_id = old.stream_id.zip(self.id).is_some_and(|(old, new)| old != new);
-        let Some(landmark) = old.landmark.filter(|_| !has_other_id && !self.is_empty()) else {
+        if has_other_id || self.is_empty() {
             return Ok((0, None));
-        };
+        }
+        let Some(landmark) = old.landmark else { return Ok((0, None)) };
         let probe = self.probe(&[(AT_START, Value::Long(landmark.offset), 1)], PATIENCE).await?;
         match probe.first {
             Some(found) if found == landmark => Ok((old.next, Some(found))),
@@ -152,8 +153,10 @@ impl Stream<'_> {
                 ..Default::default()
             };
             let qos = basic::Qos { prefetch_count, global: false };
-            let second = self.second.as_deref_mut().filter(|_| tag == AT_END);
-            let connection = second.unwrap_or(&mut *self.connection);
+            let connection = match self.second.as_deref_mut() {
+                Some(second) if tag == AT_END => second,
+                _ => &mut *self.connection,
+            };
             connection.send(&AMQPClass::Basic(AMQPMethod::Qos(qos)));
             connection.send(&AMQPClass::Basic(AMQPMethod::Consume(consume)));
         }

@@ -137,7 +137,8 @@ impl RocksMeta {
             return Err(damaged(path, "no readable content"));
         }
         // A log that does not start at 0 is usable only with the id of the last purged entry.
-        content.keep_entries_from(first.filter(|_| content.purged.is_some()).unwrap_or(0));
+        let start = if content.purged.is_some() { first.unwrap_or(0) } else { 0 };
+        content.keep_entries_from(start);
         repair.commit()
     }
 

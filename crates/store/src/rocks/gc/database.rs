@@ -66,7 +66,8 @@ impl DatabaseCollector {
             }
         }
         self.plan_round(store, pass);
-        if let Some(round) = self.round.as_mut().filter(|_| can_flush)
+        if can_flush
+            && let Some(round) = self.round.as_mut()
             && round.advance(store, pass.budget, done)?
         {
             store.db.compact_column(Column::Chunk);

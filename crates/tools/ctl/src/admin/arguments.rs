@@ -90,11 +90,12 @@ impl Invocation {
         let mut arguments = arguments.iter().map(String::as_str);
         while let Some(argument) = arguments.next() {
             let Some((name, attached)) = split_option(argument) else {
-                match argument.split_once('=').filter(|_| invocation.takes_fields()) {
-                    Some((name, value)) => {
-                        drop(invocation.fields.insert(name.into(), value.into()))
-                    }
-                    None => invocation.words.push(argument.to_owned()),
+                if invocation.takes_fields()
+                    && let Some((name, value)) = argument.split_once('=')
+                {
+                    invocation.fields.insert(name.into(), value.into());
+                } else {
+                    invocation.words.push(argument.to_owned());
                 }
                 continue;
             };
@@ -108,8 +109,10 @@ impl Invocation {
         let is_version_1 = !invocation.fields.is_empty();
         invocation.take_command();
         for (name, value, follows_command) in options {
-            let field = invocation.field_for(name).filter(|_| follows_command && !is_version_1);
-            if let Some(field) = field {
+            if follows_command
+                && !is_version_1
+                && let Some(field) = invocation.field_for(name)
+            {
                 invocation.fields.insert(field, value.to_owned());
             } else if let Some(name) = option_name(name) {
                 invocation.options.insert(name, value.to_owned());
@@ -229,7 +232,8 @@ fn option_name(spelling: &str) -> Option<&'static str> {
     let abbreviated = || {
         let names = WITH_VALUE.iter().chain(&SWITCHES).filter_map(|it| it.split(' ').next());
         let mut names = names.filter(|name| spelling.len() > 1 && name.starts_with(spelling));
-        names.next().filter(|_| names.next().is_none())
+        let first = names.next()?;
+        names.next().is_none().then_some(first)
     };
     canonical(&WITH_VALUE, spelling).or_else(|| canonical(&SWITCHES, spelling)).or_else(abbreviated)
 }

@@ -41,8 +41,10 @@ impl<'a> SectionCheck<'a> {
 
     /// Fails if a ready message of the queue has such parts.
     pub(super) async fn run(&self, queue: &Queue, interrupt: &Interrupt) -> anyhow::Result<()> {
-        let will_move = !queue.exclusive && !interrupt.is_requested();
-        let Some(from) = self.searchable.filter(|_| will_move) else { return Ok(()) };
+        if queue.exclusive || interrupt.is_requested() {
+            return Ok(());
+        }
+        let Some(from) = self.searchable else { return Ok(()) };
         match has_sections(from, queue).await {
             Ok(true) => bail!(
                 "it has AMQP 1.0 or MQTT messages, of which {LOSS}; move it with `leveret ctl \
@@ -68,9 +70,10 @@ async fn has_sections(from: &Target, queue: &Queue) -> anyhow::Result<bool> {
     let (mut path, mut until) = (search.clone(), None);
     while let Some(page) = from.call_optional(Method::GET, &path).await? {
         let BrowsePage::<Value> { messages, progress } = read(&page);
-        let Some(next) = progress.next.filter(|_| messages.is_empty()) else {
-            return Ok(!messages.is_empty());
-        };
+        if !messages.is_empty() {
+            return Ok(true);
+        }
+        let Some(next) = progress.next else { break };
         let until = until.get_or_insert(progress.until);
         path = format!("{search}&from={}&until={}", path_segment(&next), path_segment(until));
     }

@@ -120,7 +120,7 @@ impl Source {
     /// Returns the delivery limit against which the old broker counts a return of the messages.
     pub(super) fn counted_limit(&self, queue_info: &Queue) -> Option<u64> {
         // Only a quorum queue has a limit, and it is consumed, which leveret does not count.
-        delivery_limit(queue_info).filter(|_| !self.connection.knows_links())
+        if self.connection.knows_links() { None } else { delivery_limit(queue_info) }
     }
 
     /// Starts consuming. `queue_info` is the queue's entry in the old broker's HTTP API.

@@ -141,7 +141,9 @@ impl DeliveryVerb {
                 let pause: Pause = read(&options.target.call(Method::PUT, &path, None).await?);
                 let text = format!("Queue {queue} is paused by {}", pause.by);
                 options.print_result(&text, to_json(&pause));
-                pause.warning.iter().for_each(|warning| print_note(warning));
+                if let Some(warning) = &pause.warning {
+                    print_note(warning);
+                }
             }
             Self::ResumeQueue(ResumeArgs { queue }) => {
                 let path = format!("{}/pause", queue_path(options, queue));

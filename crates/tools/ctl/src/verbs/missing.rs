@@ -151,8 +151,8 @@ impl FindMessageArgs {
         let mut search = MessageSearch::default();
         let steps = async {
             search = options.target.read(&path).await?;
-            while let Some(next) =
-                search.next.as_ref().filter(|_| search.found.len() < *count as usize)
+            while search.found.len() < *count as usize
+                && let Some(next) = search.next.as_ref()
             {
                 let step: MessageSearch =
                     options.target.read(&format!("{path}?from={}", path_segment(next))).await?;

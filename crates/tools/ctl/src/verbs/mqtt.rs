@@ -267,7 +267,9 @@ impl RetainedArgs {
         let n_max = self.count.unwrap_or(usize::MAX);
         let mut messages = Vec::new();
         let mut next = Some(String::new());
-        while let Some(from) = next.filter(|_| messages.len() < n_max) {
+        while messages.len() < n_max
+            && let Some(from) = next
+        {
             let path = resource(options, &format!("{query}&from={}", path_segment(&from)));
             let page: MqttRetainedPage = options.target.read(&path).await?;
             messages.extend(page.items);
@@ -303,7 +305,9 @@ fn print_rows(options: &Options, mut rows: Value, columns: &[&str]) {
     }
     let objects = rows.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut);
     for (name, value) in objects.flatten() {
-        if let Some(ms) = value.as_u64().filter(|_| name.ends_with("_at")) {
+        if name.ends_with("_at")
+            && let Some(ms) = value.as_u64()
+        {
             *value = format_unix_ms(ms).into();
         }
     }

@@ -14,7 +14,9 @@ use std::io::{self, Write as _};
 /// Prints the hash of a password. Unlike rabbitmqctl, never prints the password.
 pub(super) async fn print_hash(options: &Options, given: Option<&str>) -> anyhow::Result<()> {
     let (target, password) = (&options.target, password_or_stdin(given)?);
-    let hash = if let Some(hasher) = options.hasher.filter(|_| !target.is_url()) {
+    let hash = if !target.is_url()
+        && let Some(hasher) = options.hasher
+    {
         let running = target.get(CONFIGURATION).await.unwrap_or_default();
         hasher(running["auth"]["password_hashing"].as_str(), &password)?
     } else {

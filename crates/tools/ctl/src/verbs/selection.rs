@@ -13,8 +13,10 @@ pub(super) async fn select_node(
     options: &mut Options,
     verb: &Verb,
 ) -> anyhow::Result<Option<Tunnel>> {
-    let named = options.node.clone().filter(|_| !matches!(verb, Verb::App(AppVerb::ForceBoot)));
-    let Some(named) = named else { return Ok(None) };
+    if matches!(verb, Verb::App(AppVerb::ForceBoot)) {
+        return Ok(None);
+    }
+    let Some(named) = options.node.clone() else { return Ok(None) };
     let local = app::status(&options.target).await;
     if local.as_ref().is_ok_and(|local| matches_node_name(&local.node, &named)) {
         return Ok(None);

@@ -245,7 +245,9 @@ impl ResetArgs {
                 group.reference
             ));
         }
-        last_warning.iter().for_each(|warning| print_note(warning));
+        if let Some(warning) = &last_warning {
+            print_note(warning);
+        }
         Ok(())
     }
 }

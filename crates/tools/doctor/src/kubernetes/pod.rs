@@ -60,8 +60,12 @@ pub(super) fn add(
     for mount in items(&spec["volumeMounts"]) {
         let name = text_at(mount, "name");
         let is_claimed = claims.iter().any(|claim| text_at(claim, "metadata.name") == name);
-        let volume = items(&pod["volumes"]).iter().find(|it| text_at(it, "name") == name);
-        reader.add_mount(mount, volume.filter(|_| !is_claimed), is_claimed);
+        let volume = if is_claimed {
+            None
+        } else {
+            items(&pod["volumes"]).iter().find(|it| text_at(it, "name") == name)
+        };
+        reader.add_mount(mount, volume, is_claimed);
     }
     if !items(&pod["initContainers"]).is_empty() || !items(&spec["command"]).is_empty() {
         reader.add_copied_files(pod);

@@ -44,7 +44,10 @@ pub(crate) fn run(
         // Ordering is only defined within one queue.
         order: (addresses.len() == 1).then(Order::default),
     };
-    let limit = plan.messages.filter(|_| plan.producers == 0).unwrap_or(u64::MAX);
+    let limit = match plan.messages {
+        Some(n) if plan.producers == 0 => n,
+        _ => u64::MAX,
+    };
     while !run.consuming_stopped() && consumer.n_received < limit {
         consumer.send_acks();
         consumer.send_credit();
@@ -91,7 +94,10 @@ impl Consumer<'_> {
             if stamp.due_ns >= measure_from_ns {
                 latency.record(stamp.due_ns, now_ns, 1);
             }
-            if let Some(order) = self.order.as_mut().filter(|_| is_first && stamp.run == run.id) {
+            if is_first
+                && stamp.run == run.id
+                && let Some(order) = self.order.as_mut()
+            {
                 order.record(stamp.producer, stamp.sequence);
             }
         })?;

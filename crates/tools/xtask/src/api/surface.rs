@@ -112,8 +112,11 @@ fn list_module(
     let details = kind(model.item(module)).1;
     // A glob can also import the variants of an enum.
     for item in items(model, &details["items"]).chain(items(model, &details["variants"])) {
+        if !is_promised(item) {
+            continue;
+        }
         let named = item["inner"].get("use").unwrap_or(item);
-        let Some(id) = named["id"].as_u64().filter(|_| is_promised(item)) else { continue };
+        let Some(id) = named["id"].as_u64() else { continue };
         if named["is_glob"] == true {
             list_module(model, id, prefix, ancestors, paths);
         } else if !is_hidden(model.item(id)) {

@@ -460,7 +460,10 @@ impl World {
     ) -> Result<(), String> {
         let mut fx = Effects::default();
         let it = &mut self.nodes[node];
-        let Some(replica) = it.replica.as_mut().filter(|_| it.up) else { return Ok(()) };
+        if !it.up {
+            return Ok(());
+        }
+        let Some(replica) = it.replica.as_mut() else { return Ok(()) };
         let led = replica.leader_epoch();
         work(replica, &mut fx);
         (it.disk.rid, it.disk.lineage) = (replica.replica_id(), replica.lineage());
@@ -479,7 +482,9 @@ impl World {
         if fx.happened.contains(&ReplicaEvent::Final) && n_final > self.finalized.len() {
             self.finalized = entries[..n_final].to_vec();
         }
-        if let Some(epoch) = leads.filter(|_| led != leads) {
+        if led != leads
+            && let Some(epoch) = leads
+        {
             if self.leaders.iter().any(|(of, who)| *of == epoch && *who != node) {
                 return Err(format!("I1: two leaders in epoch {epoch}"));
             }

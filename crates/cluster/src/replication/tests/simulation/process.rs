@@ -111,9 +111,10 @@ impl World {
         index: usize,
     ) {
         let machine = &mut self.machines[node];
-        let Some(process) = machine.process.as_mut().filter(|_| machine.boot == boot) else {
+        if machine.boot != boot {
             return;
-        };
+        }
+        let Some(process) = machine.process.as_mut() else { return };
         if process.incarnation.is_some() {
             return;
         }
@@ -297,11 +298,11 @@ impl World {
             ReplicaEvent::Committed(upto) => {
                 let first = process.committed.applied.0 + 1;
                 process.committed.follow(replica.log(), upto)?;
-                for index in
-                    (first..=upto.0).map(OpIndex).filter(|_| replica.leader_epoch().is_some())
-                {
-                    if let Some(entry) = replica.log().get(index) {
-                        self.checker.committed(node, index, entry);
+                if replica.leader_epoch().is_some() {
+                    for index in (first..=upto.0).map(OpIndex) {
+                        if let Some(entry) = replica.log().get(index) {
+                            self.checker.committed(node, index, entry);
+                        }
                     }
                 }
                 let oldest = process.committed.oldest_live();

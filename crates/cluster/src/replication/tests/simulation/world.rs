@@ -410,9 +410,10 @@ impl World {
             if !process.unconfirmed.is_empty() {
                 return format!("node {node} waits for confirms");
             }
-            let replica =
-                process.replica.as_ref().filter(|_| assignment.replica(id_of(node)).is_some());
-            let Some(replica) = replica else { continue };
+            if assignment.replica(id_of(node)).is_none() {
+                continue;
+            }
+            let Some(replica) = &process.replica else { continue };
             if process.committed.len() > 0 {
                 let left: Vec<_> = process.committed.messages().collect();
                 return format!("node {node} has {left:?} left; {:?}", self.leading());

@@ -425,9 +425,11 @@ impl Run {
         self.heal_all();
         self.pass(FAULT_MS_MAX);
         self.scene.disturb();
-        let can_lose_disk = self.can_lose_disk(at);
+        if !self.can_lose_disk(at) {
+            return;
+        }
         let world = &mut self.scene.world;
-        let Some(node) = world.running(at).filter(|_| can_lose_disk) else { return };
+        let Some(node) = world.running(at) else { return };
         let cells = node.state().queues().all();
         let stored =
             cells.iter().filter(|it| it.replica.is_present() && it.journal.slot().is_some());
@@ -481,7 +483,10 @@ impl Run {
         else {
             return;
         };
-        let Some(id) = self.scene.routes.id(queue).filter(|_| !self.has_stranded) else { return };
+        if self.has_stranded {
+            return;
+        }
+        let Some(id) = self.scene.routes.id(queue) else { return };
         let Some(leader) = world.leader(id).filter(|at| world.running(*at).is_some()) else {
             return;
         };

@@ -360,7 +360,10 @@ impl Ledger {
                 "O5: {name} delivers {number} while a connected client holds it"
             );
         }
-        if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered && is_ordered) {
+        if !is_redelivered
+            && is_ordered
+            && let Some(consumer) = hold.consumer
+        {
             let last = self.last.insert((consumer, message.sent.publisher), number);
             assert!(
                 last < Some(number)
@@ -456,7 +459,7 @@ impl Ledger {
     ) {
         let counts = !(may_be_link && self.plan.clients.are_links);
         let fate = &mut self.messages[number].fates[queue];
-        fate.acked = fate.hold.filter(|_| how == Settled::Ack);
+        fate.acked = if how == Settled::Ack { fate.hold } else { None };
         fate.hold = None;
         // A staged ack was then that of an earlier delivery, which had timed out.
         fate.staged = None;

@@ -303,8 +303,10 @@ impl Run {
             return;
         }
         for stream in scene.plan.shared_queues().filter(|it| scene.streams.is_checked(*it)) {
-            let is_stream = scene.plan.queues[stream].kind == Kind::Stream;
-            let Some(id) = scene.routes.id(stream).filter(|_| is_stream) else { continue };
+            if scene.plan.queues[stream].kind != Kind::Stream {
+                continue;
+            }
+            let Some(id) = scene.routes.id(stream) else { continue };
             for (reference, last) in scene.streams.last_stored(stream, &scene.ledger) {
                 let machine = *scene.serving().choose(&mut scene.world.random).unwrap();
                 let query = StreamCall::QuerySequence { reference: reference.as_str().into() };

@@ -157,7 +157,9 @@ impl Routes {
     }
 
     pub(super) fn orphan(&mut self, queue: usize) {
-        self.queues[queue].life.iter_mut().for_each(|life| life.is_orphaned = true);
+        if let Some(life) = &mut self.queues[queue].life {
+            life.is_orphaned = true;
+        }
     }
 
     pub(super) fn delete_started(&mut self, queue: usize) {

@@ -92,9 +92,10 @@ impl Run {
         let world = &self.scene.world;
         for (queue, assignment) in world.metadata().queues() {
             let cell = world.node(at).and_then(|node| node.state().queues().get(queue));
-            let Some(cell) = cell.filter(|_| assignment.complete().eq([world.id(at)])) else {
+            let Some(cell) = cell else { continue };
+            if !assignment.complete().eq([world.id(at)]) {
                 continue;
-            };
+            }
             let queue = cell.queue.lock();
             panic!(
                 "D1: the waits have passed, and replacing machine {at} loses the last complete \

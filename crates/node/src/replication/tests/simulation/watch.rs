@@ -349,7 +349,9 @@ impl Watch {
         self.look_at(machine, scene);
         // The crash may undo the retirement of records, which belong to the logs of that time.
         let unsynced = self.log_bytes_unsynced.remove(&machine);
-        if let Some(bytes) = unsynced.filter(|_| !scene.world.is_disk_idle(machine)) {
+        if let Some(bytes) = unsynced
+            && !scene.world.is_disk_idle(machine)
+        {
             let peak = self.log_bytes_max.entry(machine).or_default();
             *peak = bytes.max(*peak);
         }
@@ -405,7 +407,10 @@ impl Watch {
                     scene.routes.doubt_queue(queue, &mut scene.ledger);
                 }
             }
-            for exchange in (0..scene.plan.exchanges.len()).filter(|_| !is_exclusive) {
+            if is_exclusive {
+                continue;
+            }
+            for exchange in 0..scene.plan.exchanges.len() {
                 let is_durable = scene.plan.exchanges[exchange].is_durable
                     && scene.plan.queues[queue].is_durable();
                 let is_certain = scene.routes.is_certain(Target::Exchange(exchange), queue);

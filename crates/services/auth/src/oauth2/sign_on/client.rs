@@ -150,7 +150,7 @@ impl Provider for Client {
             // Entra ID serves a single-page application only with an origin, and a client with a
             // secret only without one. Other registrations may refuse the origin, as Keycloak's
             // do without web origins, so a refused grant is sent again without it.
-            let origin = origin.filter(|_| self.registration.secret.is_none());
+            let origin = if self.registration.secret.is_none() { origin } else { None };
             match self.post_grant(&provider, grant, origin).await {
                 Err(refusal @ ProviderError::Refused(_)) if origin.is_some() => {
                     self.post_grant(&provider, grant, None).await.map_err(|_| refusal)
@@ -210,10 +210,10 @@ impl Client {
             Err(reason) => reason,
         };
         // A passing failure must not move the token requests to another address.
-        let is_passing = self.reaches_public_name.load(Ordering::Relaxed);
-        let Some(internal) = internal_discovery.as_ref().filter(|_| !is_passing) else {
+        if self.reaches_public_name.load(Ordering::Relaxed) {
             return Err(reason);
-        };
+        }
+        let Some(internal) = internal_discovery else { return Err(reason) };
         let document = self.fetch(internal).await;
         let mut document = document.map_err(|second| format!("{reason}; {internal}: {second}"))?;
         Aliases::of(public.as_url(), internal.as_url()).apply(&mut document);

@@ -147,7 +147,9 @@ impl ForwardingPlan {
         mut remote: Remote<'_>,
     ) -> Result<(), LinkError> {
         // While a retired queue drains, only the lock shows that its successor is taken.
-        if let Some(names) = self.locked.as_ref().filter(|_| !self.is_retired) {
+        if !self.is_retired
+            && let Some(names) = self.locked.as_ref()
+        {
             remote.unlock(names, &self.queue).await?;
         }
         if !self.is_established {

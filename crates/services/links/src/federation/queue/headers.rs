@@ -79,7 +79,7 @@ impl Rewrite for VisitRecorder {
         headers.clear();
         self.write_headers(delivery, &mut TableWriter::new(&mut headers));
         self.headers = headers;
-        let user_id = original.user_id.filter(|_| self.trust_user_id);
+        let user_id = if self.trust_user_id { original.user_id } else { None };
         out.set_address(b"", self.queue.as_bytes());
         out.set_properties(&PropertiesWriter {
             headers: Some(&self.headers),

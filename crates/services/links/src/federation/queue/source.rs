@@ -48,7 +48,7 @@ impl UpstreamQueue {
     /// Declares the queue if it is missing. An existing queue may differ in any way.
     pub(super) async fn prepare(&self, upstream: &mut Connection) -> Result<Found, LinkError> {
         let exists = upstream.find_queue(&self.name).await?.is_some();
-        let described = upstream.description().expires_ms.filter(|_| exists);
+        let described = if exists { upstream.description().expires_ms } else { None };
         let comparison = if exists {
             self.compare(upstream).await?
         } else {

@@ -4,7 +4,7 @@ use leveret_api::{AffectedMessages, AffectedReplicas, ChangedSetting, QueueChang
 
 /// Returns the refusal in a dry run, unless `--force` would overcome it.
 pub(super) fn final_refusal(report: &QueueChangeReport) -> Option<&str> {
-    report.refusal.as_deref().filter(|_| !report.needs_force)
+    if report.needs_force { None } else { report.refusal.as_deref() }
 }
 
 pub(super) fn headline(report: &QueueChangeReport) -> String {

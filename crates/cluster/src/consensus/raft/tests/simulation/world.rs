@@ -343,7 +343,9 @@ impl World {
     fn check(&self) {
         let mut history = self.history.lock();
         for process in self.hosts.iter().filter_map(|host| host.process.as_ref()) {
-            if let Some(serving) = process.serving().filter(|_| process.has_lease()) {
+            if let Some(serving) = process.serving()
+                && process.has_lease()
+            {
                 let applied = serving.machine.applied.load(Ordering::SeqCst);
                 history.check_lease(serving.incarnation, applied, STEP_MS);
                 if process.may_deliver() {

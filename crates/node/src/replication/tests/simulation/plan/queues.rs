@@ -165,7 +165,7 @@ pub(super) fn draw_shared(draws: &mut Draws<'_>) -> Vec<QueuePlan> {
         let is_limited = queue.has(Feature::DropsHead) || queue.has(Feature::Refuses);
         queue.bounds.ttl_ms = queue.has(Feature::Expiry).then_some(TTL_MS);
         queue.bounds.length_max = is_limited.then_some(LENGTH_MAX);
-        queue.next = next.filter(|_| queue.has(Feature::Chained));
+        queue.next = if queue.has(Feature::Chained) { next } else { None };
         queue.is_shared = true;
         // Neither survives a change of the queue's type.
         if queue.has(Feature::DeadLettersRefused) || queue.has(Feature::Numbered) {
@@ -284,7 +284,9 @@ impl QueuePlan {
             }
         }
         for (name, value) in self.arguments_for(bounds) {
-            if let Some(value) = value.filter(|_| self.has(Feature::BoundedByPolicy)) {
+            if self.has(Feature::BoundedByPolicy)
+                && let Some(value) = value
+            {
                 policy.push((name.trim_start_matches("x-"), ParameterValue::Integer(value as i64)));
             }
         }
@@ -329,7 +331,9 @@ impl QueuePlan {
             });
         }
         for (name, value) in self.arguments_for(self.bounds) {
-            if let Some(value) = value.filter(|_| !self.has(Feature::BoundedByPolicy)) {
+            if !self.has(Feature::BoundedByPolicy)
+                && let Some(value) = value
+            {
                 all.push((name, Value::Long(value as i64)));
             }
         }

@@ -444,7 +444,7 @@ impl Wire for Amqp10 {
         // Headers that start with `x-` are annotations.
         let [annotations, properties] = [true, false].map(|is_annotation| {
             MapBuf::new(|map| {
-                if let Some(due_at) = message.due_at.filter(|_| is_annotation) {
+                if is_annotation && let Some(due_at) = message.due_at {
                     map.entry("x-opt-scheduled-enqueue-time", Value::Timestamp(due_at as i64));
                 }
                 let own = message
