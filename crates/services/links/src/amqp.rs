@@ -51,9 +51,6 @@ pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time in which a message that was routed just before an unbind reaches its queue.
 const ROUTING_PAUSE: Duration = Duration::from_millis(250);
 
-/// The maximum length of a peer's text in an error. The rest is cut off.
-const TEXT_CHARS_MAX: usize = 400;
-
 /// The maximum number of endpoints whose failures an error lists.
 const FAILURES_SHOWN_MAX: usize = 4;
 
@@ -71,6 +68,9 @@ pub const PRECONDITION_FAILED: u16 = 406;
 
 /// The channel that carries messages.
 pub(crate) const DATA_CHANNEL: u16 = 1;
+
+/// The header and the consumer argument that hold a position in a stream.
+pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
 
 /// Whether a connection reads its stream. Time limits run only while it does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -577,12 +577,6 @@ fn describe(error: LinkError, role: &str, endpoint: &Endpoint) -> LinkError {
 pub(crate) fn inequivalent_field(error: &str) -> Option<&str> {
     let (_, rest) = error.split_once("inequivalent arg '")?;
     Some(rest.split_once('\'')?.0)
-}
-
-/// Shortens a peer's text and escapes its control characters.
-pub(crate) fn printable(text: &str) -> String {
-    let short: String = text.chars().take(TEXT_CHARS_MAX).collect();
-    leveret_client::escape::line(&short).into_owned()
 }
 
 /// Returns the error for input that breaks the protocol.

@@ -1,6 +1,9 @@
-//! The error that ends an attempt of a link.
+//! The error that ends an attempt of a link, and the quoting of peers in its text.
 
 use std::fmt::Display;
+
+/// The maximum length of a peer's text in an error. The rest is cut off.
+pub(crate) const TEXT_CHARS_MAX: usize = 400;
 
 /// The reason why a link failed, worded for an operator. It is logged and shown in the link's
 /// status, so it must not contain credentials.
@@ -33,4 +36,10 @@ impl LinkError {
     pub fn reply_code(&self) -> Option<u16> {
         self.reply_code
     }
+}
+
+/// Shortens a peer's text and escapes its control characters.
+pub(crate) fn printable(text: &str) -> String {
+    let short: String = text.chars().take(TEXT_CHARS_MAX).collect();
+    leveret_client::escape::line(&short).into_owned()
 }

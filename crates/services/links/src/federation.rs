@@ -10,10 +10,9 @@ pub use queue::{FederatedQueue, QueueLink};
 pub(crate) use upstream::Selector;
 pub use upstream::{Selected, Upstream, Upstreams, federates, federates_exchange};
 
-use crate::LinkContext;
 use crate::amqp::Connection;
-use crate::supervisor::log;
 use crate::transfer::AckMode;
+use crate::{LinkContext, log};
 
 const COUNTED_WARNING: &str = "if the upstream queue has a delivery limit, its broker may count a \
     stop or a lost connection of the link against the messages under way; give it a dead-letter \

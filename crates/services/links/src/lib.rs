@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
+mod backoff;
 mod defect;
 pub mod endpoint;
 mod error;
@@ -13,7 +14,9 @@ pub mod federation;
 mod hash;
 mod host;
 mod legacy;
+mod limits;
 mod link;
+mod log;
 pub mod placement;
 pub mod plan;
 mod renamed;

@@ -19,13 +19,12 @@ use leveret_model::parameter::ParameterValue;
 use leveret_model::view::{BoxFuture, LinkKind};
 use tokio::time::{sleep, timeout};
 
-use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request};
-use crate::supervisor::log;
+use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request, STREAM_OFFSET};
 use crate::transfer::stream::Stream;
 use crate::transfer::{
-    self, AckMode, Extras, Limit, Progress, Redial, STREAM_OFFSET, Transfer, Unroutable, store_of,
+    self, AckMode, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
 };
-use crate::{Ending, Link, LinkContext, LinkError, StopSignal};
+use crate::{Ending, Link, LinkContext, LinkError, StopSignal, log};
 use definition::{Definition, DeleteAfter, Origin, Target};
 use level_rise::{LevelRise, is_held};
 use stamp::Stamp;

@@ -3,8 +3,6 @@
 //! Each start of a link is a new task, which first waits for the previous task with the same id.
 //! Two definitions of a link therefore never run at once, and nor do a link and its cleanup.
 
-pub(crate) mod backoff;
-pub(crate) mod log;
 mod pace;
 mod shares;
 mod task;
@@ -27,16 +25,13 @@ use tracing::warn;
 use self::pace::Pacer;
 use self::shares::Demand;
 use self::task::{Instance, Task};
+pub use crate::limits::LINKS_MAX;
 use crate::plan::{Definition, Plan, Schedule, Wanted};
-use crate::{Host, Link, LinkError, StopSignal};
+use crate::{Host, Link, LinkError, StopSignal, log};
 
 /// What happens to the messages in transit when a link is ended by force.
 const LATE_STOP_EFFECT: &str = "its messages in transit may be forwarded again, or be lost if its \
                                 ack-mode is not on-confirm";
-
-/// The most links that run on one node. Vhosts that want more get equal shares, and their further
-/// links are stopped.
-pub const LINKS_MAX: usize = 10_000;
 
 const INCOMPLETE_WARNING: &str = "the vhost's federation asks for too many links, or its upstream \
     patterns are too slow; some of its links are neither run nor listed";

@@ -28,18 +28,17 @@ use leveret_codec::{Table, Value};
 use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
-pub use intake::MESSAGE_BYTES_MAX;
-pub(crate) use intake::body_bytes_max;
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
 pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
 pub(crate) use unroutable::Unroutable;
-pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
+pub use window::WINDOW_BYTES_MAX;
 
-use crate::amqp::{Connection, Request};
+use crate::amqp::{Connection, Request, STREAM_OFFSET};
+pub use crate::limits::{MESSAGE_BYTES_MAX, WINDOW_MESSAGES_MAX};
 use crate::{Ending, LinkContext, LinkError};
 use consumer::Consumer;
-pub(crate) use progress::{STREAM_OFFSET, store_of};
+pub(crate) use progress::store_of;
 use session::TransferSession;
 
 /// The moment at which a message is acknowledged at the source.

@@ -30,11 +30,12 @@ use super::event::Event;
 use super::wire::Wire;
 use super::{
     ACCESS_REFUSED, DATA_CHANNEL, NOT_FOUND, PRECONDITION_FAILED, RESOURCE_LOCKED, Reading, Reply,
-    printable,
+    STREAM_OFFSET,
 };
 use crate::endpoint::Endpoint;
+use crate::error::printable;
 use crate::hash::fnv1a;
-use crate::transfer::{STREAM_OFFSET, WINDOW_MESSAGES_MAX, body_bytes_max};
+use crate::limits::{WINDOW_MESSAGES_MAX, body_bytes_max};
 use crate::{Host, LinkError};
 
 /// The room in a message for all but its body.

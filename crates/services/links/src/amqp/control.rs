@@ -8,8 +8,9 @@ use leveret_codec::amqp_types::ShortString;
 use leveret_codec::{Frame, FrameKind, Method, decode_method, put_method};
 use leveret_model::link::Description;
 
-use super::{DATA_CHANNEL, Reply, printable, violation};
+use super::{DATA_CHANNEL, Reply, violation};
 use crate::LinkError;
+use crate::error::printable;
 
 /// The maximum number of unanswered requests. Further ones wait.
 pub(super) const REQUESTS_IN_FLIGHT_MAX: usize = 64;

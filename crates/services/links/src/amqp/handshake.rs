@@ -11,9 +11,10 @@ use leveret_model::link;
 
 use super::control::closed;
 use super::wire::{FRAME_BYTES_MAX, Wire};
-use super::{Publishing, Reading, printable, short, violation};
+use super::{Publishing, Reading, short, violation};
 use crate::LinkError;
 use crate::endpoint::Endpoint;
+use crate::error::printable;
 
 /// Logs in and opens the vhost. The caller limits the time.
 pub(super) async fn run(

@@ -6,6 +6,7 @@ use leveret_codec::{SHORT_STRING_MAX, TABLE_DEPTH_MAX, Table, Value};
 use leveret_model::parameter::ParameterValue;
 
 use crate::LinkError;
+use crate::error::printable;
 
 /// A synchronous method of class queue or exchange.
 #[derive(Clone, Debug, PartialEq)]
@@ -170,7 +171,7 @@ impl Binding {
 /// Converts a name to a short string.
 pub(crate) fn short(text: &str) -> Result<ShortString, LinkError> {
     ShortString::try_new(text).map_err(|_| {
-        let start = super::printable(&text[..text.floor_char_boundary(40)]);
+        let start = printable(&text[..text.floor_char_boundary(40)]);
         LinkError::new(format!("'{start}...' is longer than {SHORT_STRING_MAX} bytes"))
     })
 }

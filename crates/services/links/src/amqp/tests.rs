@@ -11,6 +11,7 @@ use super::control::REQUESTS_IN_FLIGHT_MAX;
 use super::wire::{FRAME_BYTES_MAX, OUTPUT_BYTES_MAX};
 use super::*;
 use crate::Identity;
+use crate::error::{TEXT_CHARS_MAX, printable};
 use crate::testing::{Harness, Peer, Script, Seen, serve};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead as _, AsyncWrite as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::{Reading, violation};
+use crate::error::printable;
 use crate::{LinkError, Transport};
 
 /// The maximum size of a frame. A larger one fails the connection. The negotiated size is not
@@ -157,6 +158,6 @@ impl Wire {
 fn lost(error: &io::Error) -> LinkError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => LinkError::new("the peer closed the connection"),
-        _ => LinkError::new(super::printable(&format!("the connection failed: {error}"))),
+        _ => LinkError::new(printable(&format!("the connection failed: {error}"))),
     }
 }

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 
 use super::options::TlsOptions;
 use super::{Address, Endpoint};
-use crate::amqp::printable;
+use crate::error::printable;
 use crate::{Host, LinkError, Transport};
 
 /// The maximum size of a PEM file. A larger file fails the attempt.

@@ -28,9 +28,8 @@ use self::session::ExchangeSession;
 use super::{Selected, Upstream};
 use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 use crate::endpoint::Endpoint;
-use crate::supervisor::log;
 use crate::transfer::{Downstream, Progress};
-use crate::{Ending, Link, LinkContext, LinkError};
+use crate::{Ending, Link, LinkContext, LinkError, log};
 
 const COMMAND_INVALID: u16 = 503;
 

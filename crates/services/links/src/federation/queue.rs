@@ -25,9 +25,8 @@ use self::lease::Lease;
 use self::source::{Found, Lifetime, UpstreamQueue};
 use super::{Selected, Upstream, warn_of_delivery_limit};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
-use crate::supervisor::log;
 use crate::transfer::{self, AckMode, Downstream, Extras, Progress, Redial as _, Transfer};
-use crate::{Ending, Link, LinkContext, LinkError};
+use crate::{Ending, Link, LinkContext, LinkError, log};
 
 /// The `x-priority` of the link's consumer.
 const CONSUMER_PRIORITY: i64 = -1;

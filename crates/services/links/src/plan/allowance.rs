@@ -12,7 +12,7 @@ use leveret_model::policy::Policy;
 use leveret_model::{Table, footprint};
 
 use crate::federation::{Selected, Selector, Upstreams};
-use crate::supervisor::LINKS_MAX;
+use crate::limits::LINKS_MAX;
 
 /// The federation links of one vhost that are planned, per node that can run links. It exceeds
 /// [`LINKS_MAX`], so that the status shows some links as stopped before any is left out.

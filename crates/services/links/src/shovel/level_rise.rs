@@ -9,9 +9,8 @@ use super::Shovel;
 use super::definition::Origin;
 use super::tap::{Tapping, binding};
 use crate::amqp::Request;
-use crate::supervisor::log;
 use crate::transfer::{AckMode, Caller, store_of};
-use crate::{LinkContext, LinkError};
+use crate::{LinkContext, LinkError, log};
 
 /// The time between two checks of the level, and of the exclusive queue's length. It also covers
 /// the messages that the source was routing to that queue when it was unbound.

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::LinkContext;
 use crate::amqp::Request;
-use crate::supervisor::log;
 use crate::transfer::Caller;
+use crate::{LinkContext, log};
 
 /// The time between two repetitions of the binds. One that changes nothing costs no write.
 pub(super) const REBIND_INTERVAL: Duration = Duration::from_secs(10);

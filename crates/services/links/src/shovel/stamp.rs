@@ -11,8 +11,9 @@ use leveret_model::parameter::ParameterValue;
 use leveret_model::view::LinkKind;
 
 use super::definition::{Definition, expected, number, short_text};
-use crate::amqp::{Forwarder, printable, table_of};
+use crate::amqp::{Forwarder, table_of};
 use crate::endpoint::Endpoint;
+use crate::error::printable;
 use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::{Host, LinkContext, LinkError};
 

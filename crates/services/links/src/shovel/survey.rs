@@ -6,12 +6,11 @@ use leveret_codec::Table;
 use super::definition::{Definition, DeleteAfter};
 use crate::amqp::{
     ACCESS_REFUSED, Connection, PRECONDITION_FAILED, RESOURCE_LOCKED, Reply, Request,
-    inequivalent_field,
+    STREAM_OFFSET, inequivalent_field,
 };
-use crate::supervisor::log;
 use crate::transfer::stream::Stream;
-use crate::transfer::{AckMode, Progress, STREAM_OFFSET};
-use crate::{LinkContext, LinkError};
+use crate::transfer::{AckMode, Progress};
+use crate::{LinkContext, LinkError, log};
 
 /// The first version of RabbitMQ that is known to refuse an offset for a queue that is no stream.
 const STRICT_VERSION: [u32; 2] = [3, 10];

@@ -12,9 +12,8 @@ use super::definition::Definition;
 use super::survey::COUNTED;
 use crate::amqp::{ACCESS_REFUSED, Binding, Connection, NOT_FOUND, Reply, Request};
 use crate::hash::fnv1a;
-use crate::supervisor::log;
 use crate::transfer::{AckMode, Progress, store_of};
-use crate::{LinkContext, LinkError};
+use crate::{LinkContext, LinkError, log};
 
 /// The most bytes of a shovel's name in that of its queue.
 const NAME_BYTES_MAX: usize = 200;

@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::Environment;
-use super::backoff::Backoff;
-use super::log::{self, Named};
 use super::pace::Pacer;
+use crate::backoff::Backoff;
+use crate::log::Named;
 use crate::plan::{Definition, Wanted};
-use crate::{Ending, Host, Link, LinkContext, LinkError, LinkStatus, StopSignal};
+use crate::{Ending, Host, Link, LinkContext, LinkError, LinkStatus, StopSignal, log};
 
 /// The time that a link has for an orderly stop, and for its cleanup. It is dropped after that.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);

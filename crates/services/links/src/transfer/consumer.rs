@@ -11,7 +11,8 @@ use leveret_codec::short_string;
 
 use super::{AckMode, Limit, Transfer};
 use crate::LinkError;
-use crate::amqp::{Connection, Event, printable, short, violation};
+use crate::amqp::{Connection, Event, short, violation};
+use crate::error::printable;
 
 #[derive(PartialEq, Eq)]
 enum State {

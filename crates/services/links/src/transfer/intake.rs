@@ -12,29 +12,19 @@ use leveret_codec::Properties;
 use leveret_frontend::internal::PackedMessage;
 use leveret_model::link::Landmark;
 
-use super::progress::STREAM_OFFSET;
 use super::room::Announced;
 use super::stream::digest;
-use super::window::{WINDOW_MESSAGES_MAX, Window};
+use super::window::Window;
 use super::{Delivery, Outgoing, Rewrite, Verdict};
-use crate::amqp::{Connection, Envelope, violation};
-use crate::host::Services;
-use crate::{Host, LinkError};
-
-/// The maximum size of a message body, which is also RabbitMQ's. A larger one fails the attempt.
-pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
+use crate::LinkError;
+use crate::amqp::{Connection, Envelope, STREAM_OFFSET, violation};
+use crate::limits::{MESSAGE_BYTES_MAX, WINDOW_MESSAGES_MAX};
 
 /// The size of an allocation that small messages share.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The size of a content header frame without its properties.
 const HEADER_FRAME_BYTES: usize = 20;
-
-/// Returns the size of the largest body that a link of this host accepts.
-pub(crate) fn body_bytes_max(host: &dyn Host) -> usize {
-    let allowed = host.services().map_or(usize::MAX, Services::message_bytes_max);
-    allowed.min(MESSAGE_BYTES_MAX as usize)
-}
 
 /// The next part of a delivery.
 #[derive(Clone, Copy)]

@@ -10,9 +10,9 @@ use leveret_model::view::{BoxFuture, LinkState};
 use tokio::time::sleep;
 
 use crate::amqp::{Connection, Publishing};
+use crate::backoff::Backoff;
 use crate::endpoint::Endpoint;
 use crate::hash::fnv1a;
-use crate::supervisor::backoff::Backoff;
 use crate::{LinkContext, LinkError};
 
 /// The time for which a destination must stay connected before its failures are forgotten.

@@ -11,11 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::supervisor::log;
-use crate::{LinkContext, LinkError, Services};
-
-/// The header and the consumer argument that hold a position in a stream.
-pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
+use crate::{LinkContext, LinkError, Services, log};
 
 /// The longest time for which a change is not stored, and the pause after a failure to store it.
 const STORE_DELAY: Duration = Duration::from_secs(1);

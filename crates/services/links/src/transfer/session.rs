@@ -10,7 +10,6 @@ use leveret_model::view::LinkState;
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 
-use super::body_bytes_max;
 use super::calls::Responder;
 use super::consumer::Consumer;
 use super::gate::Gate;
@@ -20,7 +19,9 @@ use super::publisher::{Publisher, Refusal};
 use super::room::{Announced, Room};
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
-use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request, printable};
+use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request};
+use crate::error::printable;
+use crate::limits::body_bytes_max;
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without

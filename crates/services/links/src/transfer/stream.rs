@@ -14,11 +14,10 @@ use leveret_codec::{Properties, Table, Value};
 use leveret_model::link::{Landmark, StreamPosition};
 use tokio::time::timeout;
 
-use super::{Progress, STREAM_OFFSET};
-use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Reply, short};
+use super::Progress;
+use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Reply, STREAM_OFFSET, short};
 use crate::hash::fnv1a;
-use crate::supervisor::log;
-use crate::{LinkContext, LinkError};
+use crate::{LinkContext, LinkError, log};
 
 /// The number of leading body bytes in a digest. Digests are stored, so it must not change.
 const DIGEST_BYTES: usize = 128;

@@ -2,8 +2,7 @@
 
 use super::Progress;
 use super::window::Tally;
-use crate::LinkContext;
-use crate::supervisor::log;
+use crate::{LinkContext, log};
 
 const SHOVEL_WARNING: &str = "the destination drops messages that match no binding; set \
     dest-mandatory to keep them at the source";

@@ -12,14 +12,11 @@ use leveret_frontend::internal::PackedMessage;
 use super::AckMode;
 use crate::LinkError;
 use crate::amqp::{Connection, violation};
+use crate::limits::WINDOW_MESSAGES_MAX;
 
 /// The size of the unconfirmed messages at which a link stops reading from its source. The last
 /// message may exceed it.
 pub const WINDOW_BYTES_MAX: usize = 16 << 20;
-
-/// The number of unsettled messages at which a link stops reading from its source. It exceeds
-/// every prefetch count.
-pub const WINDOW_MESSAGES_MAX: usize = 1 << 16;
 
 /// The result of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

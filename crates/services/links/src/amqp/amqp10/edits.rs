@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_amqp10::{Head, Properties, Value, descriptor_code};
 use leveret_model::parameter::ParameterValue;
 
-use crate::amqp::printable;
+use crate::error::printable;
 use crate::{Host, LinkError};
 
 type Entries = Vec<(Arc<str>, ParameterValue)>;

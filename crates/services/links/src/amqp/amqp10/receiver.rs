@@ -16,8 +16,8 @@ use leveret_codec::{SHORT_STRING_MAX, Table, Value as FieldValue, short_string};
 
 use super::LINK;
 use crate::LinkError;
+use crate::amqp::STREAM_OFFSET;
 use crate::amqp::event::{Envelope, Event};
-use crate::transfer::STREAM_OFFSET;
 
 /// The credit of a consumer that sets no prefetch count, as one with `no-ack` does.
 const CREDIT_DEFAULT: u16 = 1000;

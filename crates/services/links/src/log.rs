@@ -7,13 +7,14 @@ use leveret_model::view::{LinkId, LinkKind, LinkState};
 use tracing::{info, warn};
 
 use crate::LinkContext;
-use crate::amqp::{Reply, printable};
+use crate::amqp::Reply;
+use crate::error::printable;
 
 /// The most errors that are remembered. A link with several URIs may cycle through several.
 const ERRORS_MAX: usize = 8;
 
 /// Displays a link as the subject of a sentence.
-pub(super) struct Named<'a>(pub(super) &'a LinkId);
+pub(crate) struct Named<'a>(pub(crate) &'a LinkId);
 
 impl fmt::Display for Named<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,7 +32,7 @@ impl fmt::Display for Named<'_> {
     }
 }
 
-pub(super) fn stopped(id: &LinkId, reason: &str) {
+pub(crate) fn stopped(id: &LinkId, reason: &str) {
     warn!("{} is stopped: {reason}", Named(id));
 }
 
@@ -55,12 +56,12 @@ pub(crate) fn kept_queue(cx: &LinkContext, Reply { queue, n_messages, n_consumer
     );
 }
 
-pub(super) fn left(id: &LinkId, is_removed: bool) {
+pub(crate) fn left(id: &LinkId, is_removed: bool) {
     let change = if is_removed { "is removed" } else { "moves to another node" };
     info!("{} {change}", Named(id));
 }
 
-pub(super) fn state(id: &LinkId, state: &LinkState) {
+pub(crate) fn state(id: &LinkId, state: &LinkState) {
     match state {
         LinkState::Starting => {}
         LinkState::Running => info!("{} is running", Named(id)),
@@ -72,7 +73,7 @@ pub(super) fn state(id: &LinkId, state: &LinkState) {
 
 /// Selects the states of a link that are logged.
 #[derive(Default)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     logged: Option<LinkState>,
     /// The errors since the link was last healthy.
     errors: Vec<Arc<str>>,
@@ -83,7 +84,7 @@ pub(super) struct Filter {
 
 impl Filter {
     /// Returns whether to log a state.
-    pub(super) fn admits(&mut self, state: &LinkState) -> bool {
+    pub(crate) fn admits(&mut self, state: &LinkState) -> bool {
         let is_news = match state {
             LinkState::Starting => false,
             LinkState::Failed(error) if self.errors.contains(error) => {
@@ -107,7 +108,7 @@ impl Filter {
     }
 
     /// Forgets the errors of a link that has been healthy.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.errors, self.is_flapping) = (Vec::new(), false);
     }
 }
