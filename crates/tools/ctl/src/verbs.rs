@@ -81,7 +81,8 @@ pub use mqtt::MqttArgs;
 pub use queue::QueueArgs;
 
 pub use self::help::VERB_GROUPS;
-pub(crate) use self::node::{blocking_alarms, format_bytes};
+pub(crate) use self::memory::format_bytes;
+pub(crate) use self::status::blocking_alarms;
 use self::table::{Format, Table};
 use crate::failure::Failure;
 use crate::output::{has_printed, print_csv, print_json, print_line, print_text};

@@ -1,7 +1,7 @@
 //! Reads the broker services of a Compose file: their variables, mounts and builds.
 
 use super::deployment::{Deployment, PLACEHOLDER};
-use super::directory::{directory_of, joined, lower_name};
+use super::paths::{directory_of, joined, lower_name};
 use super::report::Report;
 use super::yaml::{self, pairs};
 use super::{dockerfile, secrets};

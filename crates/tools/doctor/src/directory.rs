@@ -4,6 +4,7 @@
 
 use super::deployment::Deployment;
 use super::kubernetes::Manifests;
+use super::paths::{OWN_FILES, directory_of, lower_name};
 use super::report::Report;
 use super::{Host, LazyFile, automation, compose, dockerfile, features, other_tools, volume};
 use anyhow::{Context as _, bail};
@@ -19,10 +20,6 @@ pub(super) const DEPTH_MAX: usize = 6;
 
 /// The directories of tools and dependencies, which are not searched.
 const SKIPPED: [&str; 6] = [".git", ".venv", "mnesia", "node_modules", "target", "vendor"];
-
-/// The names of RabbitMQ's files.
-pub(super) const OWN_FILES: [&str; 5] =
-    ["advanced.config", "enabled_plugins", "rabbitmq-env.conf", "rabbitmq.conf", "rabbitmq.config"];
 
 /// Examines a directory, or the deployment in one file.
 ///
@@ -196,17 +193,4 @@ fn is_within(path: &Path, other: &Path) -> bool {
     // Comparing names first spares most of the system calls.
     (other.is_dir() || path.file_name() == other.file_name())
         && matches!((path.canonicalize(), other.canonicalize()), (Ok(a), Ok(b)) if a.starts_with(&b))
-}
-
-pub(super) fn directory_of(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
-}
-
-pub(super) fn lower_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
-}
-
-/// Joins a relative path to a directory, without `.` components in between.
-pub(super) fn joined(directory: &Path, relative: &str) -> PathBuf {
-    directory.join(relative).components().collect()
 }

@@ -3,7 +3,7 @@
 use super::commands;
 use super::compose::interpolate;
 use super::deployment::Deployment;
-use super::directory::{joined, lower_name};
+use super::paths::{joined, lower_name};
 use super::report::Report;
 use leveret_config::files::{Files, Mount};
 use leveret_config::layout::HOME;

@@ -21,7 +21,7 @@ mod values;
 #[cfg(test)]
 mod tests;
 
-use super::directory::{directory_of, lower_name};
+use super::paths::{directory_of, lower_name};
 use super::report::Report;
 use super::yaml::{self, at, items, pairs, text_at};
 use super::{Host, LazyFile, commands, compose, dockerfile};

@@ -16,6 +16,7 @@
 //! | `deployment` | loads the files and variables of one deployment |
 //! | `features` | judges definitions, plugins and cluster sizes from either source |
 //! | `links` | judges shovels and federation |
+//! | `paths` | takes file names and paths apart for the readers |
 //! | `report` | collects and prints the findings, from which `secrets` removes credentials |
 //!
 //! This crate is internal.
@@ -35,6 +36,7 @@ mod kubernetes;
 mod links;
 mod noticed;
 mod other_tools;
+mod paths;
 mod report;
 mod secrets;
 mod volume;

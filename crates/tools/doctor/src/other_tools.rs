@@ -2,8 +2,8 @@
 //! that the report lists them as not examined.
 
 use super::LazyFile;
-use super::directory::{OWN_FILES, lower_name};
 use super::dockerfile::suggests_broker;
+use super::paths::{OWN_FILES, lower_name};
 use super::report::Report;
 
 /// The extensions and names of files that describe infrastructure. Any mention counts there.

@@ -99,7 +99,7 @@ pub(super) async fn status(target: &Target) -> anyhow::Result<AppStatus> {
     {
         return Ok(serde_json::from_value(status)?);
     }
-    Ok(AppStatus { node: super::node::node_name(target).await?, state: AppState::Running })
+    Ok(AppStatus { node: super::listeners::node_name(target).await?, state: AppState::Running })
 }
 
 /// Like [`status`], and allows for a process that has just been started or is restarting.

@@ -1,6 +1,6 @@
 //! The `list_*` verbs: rabbitmqctl's listings, built from the management API's.
 
-use super::node::node_name;
+use super::listeners::node_name;
 use super::policies::VHOST_LIMITS;
 use super::table::{Format, Table};
 use super::{Options, columns, path_segment};

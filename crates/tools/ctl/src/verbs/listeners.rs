@@ -1,6 +1,7 @@
 //! The listeners of a node, in rabbitmqctl's form.
 
 use super::Options;
+use crate::target::Target;
 use leveret_api::{self as api, Overview};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -85,4 +86,9 @@ fn purpose(protocol: &str) -> &str {
         "clustering" => "inter-node and CLI tool communication",
         other => other,
     }
+}
+
+/// Returns the node name of the target broker.
+pub(super) async fn node_name(target: &Target) -> anyhow::Result<String> {
+    Ok(target.read::<Overview>(OWN_OVERVIEW).await?.node.unwrap_or_default())
 }

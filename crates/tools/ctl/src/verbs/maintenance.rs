@@ -1,7 +1,7 @@
 //! Verbs for taking a node out of service, from rabbitmq-upgrade.
 
 use super::Options;
-use super::node::node_name;
+use super::listeners::node_name;
 use super::table::Format;
 use crate::output::{print_json, print_line};
 use clap::Subcommand;

@@ -1,7 +1,7 @@
 //! Sizes in rabbitmqctl's units, and the memory breakdown of a node.
 
 use super::table::Format;
-use super::{Options, node, path_segment};
+use super::{Options, listeners, path_segment};
 use crate::output::{print_json, print_line};
 use leveret_api::NodeMemory;
 use serde_json::{Value, json};
@@ -59,7 +59,7 @@ pub(super) async fn fetch(options: &Options, node: &str) -> anyhow::Result<Value
 
 /// Prints the memory breakdown.
 pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> {
-    let name = node::node_name(&options.target).await?;
+    let name = listeners::node_name(&options.target).await?;
     let memory = fetch(options, &name).await?;
     if options.formatter == Format::Json {
         let part = |(name, bytes, percentage): (&String, u64, String)| {
@@ -88,6 +88,17 @@ fn parts(memory: &Value) -> Vec<(&String, u64, String)> {
     parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
     let total = parts.iter().map(|(_, n)| *n as f64).sum::<f64>().max(1.0);
     parts.into_iter().map(|(part, n)| (part, n, decimal(100.0 * n as f64 / total, 2))).collect()
+}
+
+/// Formats a byte count with a decimal unit.
+pub(crate) fn format_bytes(bytes: u64) -> String {
+    let n = bytes as f64;
+    for (unit, size) in [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)] {
+        if n >= size {
+            return format!("{:.1} {unit}", n / size);
+        }
+    }
+    format!("{n} bytes")
 }
 
 #[cfg(test)]

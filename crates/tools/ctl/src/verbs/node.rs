@@ -1,11 +1,11 @@
 //! Verbs for the status and health of a node.
 
 use super::health::{self, Check};
+use super::listeners::node_name;
 use super::memory::{self, Unit};
 use super::table::{Format, Table};
 use super::{Options, listeners, status};
 use crate::output::{print_json, print_line};
-use crate::target::Target;
 use clap::Subcommand;
 use leveret_api::{Node, Overview};
 use leveret_client::http::Method;
@@ -185,12 +185,6 @@ impl NodeVerb {
     }
 }
 
-/// Returns the alarms that block a node's publishers: its own, then those of its peers.
-pub(crate) fn blocking_alarms(node: &Node) -> Vec<String> {
-    let peers = node.leveret_peer_alarms.iter().map(|it| format!("{} on {}", it.resource, it.node));
-    node.alarms().into_iter().map(str::to_owned).chain(peers).collect()
-}
-
 async fn await_startup(options: &Options) {
     while options.target.get("/api/overview").await.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -212,11 +206,6 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the node name of the target broker.
-pub(super) async fn node_name(target: &Target) -> anyhow::Result<String> {
-    Ok(target.read::<Overview>(listeners::OWN_OVERVIEW).await?.node.unwrap_or_default())
-}
-
 async fn login_attempts(options: &Options) -> anyhow::Result<()> {
     let name = node_name(&options.target).await?;
     options.print_info(&format!("Listing authentication attempts for node \"{name}\" ..."));
@@ -235,15 +224,4 @@ async fn print_listeners(options: &Options) -> anyhow::Result<()> {
         listeners.iter().for_each(|listener| print_line(&listener.line()));
     }
     Ok(())
-}
-
-/// Formats a byte count with a decimal unit.
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    let n = bytes as f64;
-    for (unit, size) in [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)] {
-        if n >= size {
-            return format!("{:.1} {unit}", n / size);
-        }
-    }
-    format!("{n} bytes")
 }

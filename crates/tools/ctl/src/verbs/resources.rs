@@ -1,7 +1,7 @@
 //! Verbs that manage vhosts, queues, connections and definitions.
 
 use super::list::connection_name;
-use super::node::node_name;
+use super::listeners::node_name;
 use super::request::{delete, post, put, send_all};
 use super::{Options, path_segment};
 use crate::output::print_json;

@@ -1,7 +1,6 @@
 //! `status`: rabbitmqctl's report, followed by leveret's own figures.
 
-use super::memory::{self, Unit};
-use super::node::{blocking_alarms, format_bytes};
+use super::memory::{self, Unit, format_bytes};
 use super::table::Format;
 use super::{Options, listeners, path_segment};
 use crate::output::{print_json, print_text, printable};
@@ -250,6 +249,12 @@ fn store_lines(store: &StoreStats) -> Vec<String> {
         format!("Memory of the database: {} in write buffers", format_bytes(store.memory_bytes)),
         format!("Slow writes: {}", store.slow_writes),
     ]
+}
+
+/// Returns the alarms that block a node's publishers: its own, then those of its peers.
+pub(crate) fn blocking_alarms(node: &Node) -> Vec<String> {
+    let peers = node.leveret_peer_alarms.iter().map(|it| format!("{} on {}", it.resource, it.node));
+    node.alarms().into_iter().map(str::to_owned).chain(peers).collect()
 }
 
 #[cfg(test)]

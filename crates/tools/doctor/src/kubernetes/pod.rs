@@ -4,7 +4,7 @@ use super::container::Container;
 use super::objects::{Data, Objects};
 use crate::compose::VALUE_BYTES_MAX;
 use crate::deployment::PLACEHOLDER;
-use crate::directory::OWN_FILES;
+use crate::paths::OWN_FILES;
 use crate::report::Report;
 use crate::yaml::{at, flag_at, items, text_at};
 use crate::{commands, dockerfile, secrets};

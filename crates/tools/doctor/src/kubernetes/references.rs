@@ -2,8 +2,8 @@
 //! lists them as not examined. The address of a broker in an application's settings does not count.
 
 use super::Document;
-use crate::directory::OWN_FILES;
 use crate::dockerfile::suggests_broker;
+use crate::paths::OWN_FILES;
 use crate::report::Report;
 use crate::yaml::{at, flag_at, items, pairs, text_at};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use super::Document;
 use super::objects::Objects;
-use crate::directory::directory_of;
+use crate::paths::directory_of;
 use crate::yaml::{self, at, flag_at, items, pairs, text_at};
 use leveret_config::files::absolute;
 use leveret_text::decode_text;

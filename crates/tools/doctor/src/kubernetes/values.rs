@@ -7,7 +7,7 @@ use super::container::{Container, FILES_BYTES_MAX};
 use super::objects::Objects;
 use super::{Document, pod, releases};
 use crate::deployment::PLACEHOLDER;
-use crate::directory::lower_name;
+use crate::paths::lower_name;
 use crate::report::Report;
 use crate::yaml::{self, at, flag_at, items, pairs, text_at};
 use crate::{commands, dockerfile};
