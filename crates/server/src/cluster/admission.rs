@@ -3,7 +3,8 @@
 
 use super::advice;
 use super::joining::Joiner;
-use super::routes::{ClusterControl, Rejection};
+use super::responses::Rejection;
+use super::routes::ClusterControl;
 use super::standing::{
     EXPECTED, FOUND, Member, REMOVE, REPLACE, Removal, Role, STANDING, Standing,
 };
@@ -122,6 +123,6 @@ async fn join_cluster(
     };
     match joiner.join(&target).await? {
         Some(joined) => control.become_node(&joined),
-        None => Ok(super::routes::already_member()),
+        None => Ok(super::responses::already_member()),
     }
 }

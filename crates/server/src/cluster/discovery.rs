@@ -1,18 +1,13 @@
 //! Peer discovery: a new node asks its seeds in rounds, until it can join their cluster or may
 //! create it. It never gives up and starts alone.
 
-mod kubernetes;
-mod sources;
-
-pub(super) use sources::Sources;
-
-use self::sources::Candidate;
 use super::joining;
 use super::membership::MemberRecord;
 use super::remote;
-use super::routes::Rejection;
+use super::responses::Rejection;
+use super::settings::ClusterSettings;
+use super::sources::{self, Candidate};
 use super::standing::{Rank, Role, STANDING, Standing};
-use super::start::ClusterSettings;
 use crate::clock::Clock;
 use axum::Router;
 use axum::extract::{Json, State};
@@ -208,5 +203,5 @@ async fn init(State(discovery): State<Arc<Discovery>>) -> Result<Json<Value>, Re
         return Err(Rejection::new("this node has just created a cluster"));
     }
     let record = progress.created.insert(discovery.settings.create_cluster());
-    Ok(super::routes::joined(record))
+    Ok(super::responses::joined(record))
 }

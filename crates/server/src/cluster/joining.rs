@@ -2,9 +2,9 @@
 
 use super::membership::MemberRecord;
 use super::remote::{self, CallError};
-use super::routes::Rejection;
+use super::responses::Rejection;
+use super::settings::ClusterSettings;
 use super::standing::{FOUND, REMOVE, REPLACE, Removal, Role};
-use super::start::ClusterSettings;
 use leveret_cluster::JoinError;
 use leveret_cluster::admission::joining::Applicant;
 use leveret_cluster::metadata::{FeatureLevel, MetadataError};

@@ -1,8 +1,8 @@
 //! Access to another node's control routes through its peer port, for any program that has the
 //! cluster secret. Nodes use it to form a cluster, and `leveret ctl --node` to reach another host.
 
+use super::settings::ClusterSettings;
 use super::standing::{EXPECTED, Rank, STANDING, Standing};
-use super::start::ClusterSettings;
 use crate::clock::Clock;
 use crate::config::formation::{DEFAULT_PORT, address_of, host_of, port_of};
 use crate::net::http;
@@ -191,7 +191,7 @@ impl Tunnel {
         if name == config.node_name || !name.contains(['@', ':']) {
             return None;
         }
-        let settings = super::start::settings(config, &Arc::new(Clock::start())).ok()?;
+        let settings = super::settings::settings(config, &Arc::new(Clock::start())).ok()?;
         let unique = u64::from_le_bytes(random());
         let directory = std::env::temp_dir().join(format!("leveret-{unique:016x}"));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;

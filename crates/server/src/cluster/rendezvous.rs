@@ -6,7 +6,7 @@
 
 use super::membership::{self, MemberRecord};
 use super::remote;
-use super::start::ClusterSettings;
+use super::settings::ClusterSettings;
 use leveret_cluster::transport::Transport;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

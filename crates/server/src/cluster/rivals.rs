@@ -3,24 +3,21 @@
 use super::membership::{self, MembershipFileError};
 use super::remote;
 use super::routes::ClusterControl;
+use super::settings::ClusterSettings;
 use super::standing::Role;
-use super::start::ClusterSettings;
 use leveret_cluster::admission::rivals::{Claim, Rival, claim};
 use leveret_cluster::wire::ClusterId;
 use leveret_cluster::{OpenError, stored_member_addresses};
 use leveret_ctl::control_api::STATUS;
-use leveret_node::Node;
 use leveret_store::MetaStore;
-use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tracing::{error, info, warn};
+use tracing::warn;
 
 /// The pause between two rounds of questions while the broker starts, and while it runs.
 const START_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,44 +25,6 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long a start waits for a starting cluster. The broker then runs, and keeps asking.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The reply text for the connections that are closed when the broker leaves service.
-const CLOSE_TEXT: &str = "this broker is not part of its cluster";
-
-/// Whether another cluster keeps this broker out of service.
-#[derive(Default)]
-pub(crate) struct Displacement {
-    reason: Mutex<Option<String>>,
-    /// The address of the last member that has missed a peer at this broker's address.
-    caller: Mutex<Option<String>>,
-    called: Notify,
-}
-
-impl Displacement {
-    pub(super) fn reason(&self) -> Option<String> {
-        self.reason.lock().clone()
-    }
-
-    pub(super) fn note_caller(&self, address: String) {
-        *self.caller.lock() = Some(address);
-        self.called.notify_one();
-    }
-
-    /// Fails the load balancer's check, and sends the clients back to it once. The listeners stay
-    /// open, so that the operator can move the messages.
-    pub(super) fn begin(&self, node: &Node, reason: String) {
-        if self.reason.lock().replace(reason.clone()).is_none() {
-            error!("{reason}");
-            node.close_all(CLOSE_TEXT);
-        }
-    }
-
-    fn end(&self) {
-        if self.reason.lock().take().is_some() {
-            info!("the cluster has forgotten the member in this broker's place; back in service");
-        }
-    }
-}
 
 /// The reason why [`check_former_member`] stops a start.
 pub(crate) enum FormerMemberError {
@@ -116,12 +75,12 @@ pub(super) async fn watch(control: &ClusterControl, settings: &ClusterSettings) 
     let displacement = &control.displacement;
     let has_seeds = settings.sources.is_configured();
     if former.is_empty() && !has_seeds {
-        displacement.called.notified().await;
+        displacement.wait_for_caller().await;
     }
     let cluster = control.record.as_ref().map(|record| record.cluster());
     while control.node.with_metadata(|metadata| metadata.nodes().count() < 2) {
         let mut addresses = former.clone();
-        addresses.extend(displacement.caller.lock().clone());
+        addresses.extend(displacement.caller());
         match ask(settings, &addresses, cluster).await {
             // The broker has just joined that cluster.
             Claim::Claimed { .. } if control.is_restarting.load(Ordering::Acquire) => {}

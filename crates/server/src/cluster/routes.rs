@@ -3,19 +3,17 @@
 use super::advice;
 use super::builds;
 use super::joining::check_level;
-use super::membership::{self, MemberRecord, MembershipFileError};
-use super::start::ClusterSettings;
+use super::membership::{self, MemberRecord};
+use super::responses::{Rejection, joined};
+use super::settings::ClusterSettings;
 use super::stop::GracefulStop;
 use super::view::{count_unlisted_queues, describe_refusal, name_of};
 use crate::clock::Clock;
 use crate::version::Build;
 use axum::Router;
 use axum::extract::{Json, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use leveret_api::control::{self, ClusterStatus, Joined, Member};
-use leveret_api::to_json;
+use leveret_api::control::{self, ClusterStatus, Member};
 use leveret_cluster::admission::joining::sole_replicas;
 use leveret_cluster::admission::removal::missing_voters;
 use leveret_cluster::ids::NodeId;
@@ -27,9 +25,7 @@ use leveret_cluster::wire::HandshakeRefusal;
 use leveret_cluster::{
     ClusterCommandError, JoinError, LevelBlocker, MetaConsensus as _, RaftConsensus,
 };
-use leveret_ctl::control_api::{
-    FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER, UNREACHABLE,
-};
+use leveret_ctl::control_api::{FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
 use leveret_node::{Membership, Node};
 use leveret_protocol_mqtt::Hub;
 use serde_json::{Value, json};
@@ -91,36 +87,6 @@ pub(crate) fn router(control: ClusterControl) -> Router {
         .with_state(control)
 }
 
-/// A rejected request, with the reason for the operator.
-pub(super) struct Rejection {
-    /// The kind of error, which determines the command's exit code.
-    error: &'static str,
-    pub(super) reason: String,
-}
-
-impl Rejection {
-    pub(super) fn new(reason: impl Into<String>) -> Self {
-        Self { error: "bad_request", reason: reason.into() }
-    }
-
-    pub(super) fn unreachable(reason: String) -> Self {
-        Self { error: UNREACHABLE, reason }
-    }
-}
-
-impl From<MembershipFileError> for Rejection {
-    fn from(error: MembershipFileError) -> Self {
-        Self::new(error.to_string())
-    }
-}
-
-impl IntoResponse for Rejection {
-    fn into_response(self) -> Response {
-        let body = json!({"error": self.error, "reason": self.reason});
-        (StatusCode::BAD_REQUEST, Json(body)).into_response()
-    }
-}
-
 fn reject<T>(reason: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::new(reason))
 }
@@ -128,17 +94,6 @@ fn reject<T>(reason: impl Into<String>) -> Result<T, Rejection> {
 async fn status(State(control): State<ClusterControl>) -> Json<ClusterStatus> {
     let Build { version, commit } = Build::own();
     Json(ClusterStatus { version: Some(version), commit: Some(commit), ..control.status().await })
-}
-
-/// Returns the response to a request that has made this broker a node of a cluster.
-pub(super) fn joined(record: &MemberRecord) -> Json<Value> {
-    let (cluster, node) = (Some(record.cluster().to_string()), Some(record.node().0));
-    Json(to_json(&Joined { already_member: None, cluster, node }))
-}
-
-/// Returns the response to a request to join the cluster that this node belongs to.
-pub(super) fn already_member() -> Json<Value> {
-    Json(to_json(&Joined { already_member: Some(true), ..Joined::default() }))
 }
 
 async fn init(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {

@@ -1,26 +1,20 @@
 //! Cluster startup: opens the peer listener, and joins or creates a cluster through the seeds.
 
 use super::app::App;
-use super::discovery::{Discovery, Sources};
+use super::discovery::Discovery;
 use super::membership::{self, MemberRecord, MembershipFileError};
-use super::mutual_tls::MutualTls;
 use super::remote::ControlService;
-use super::standing::{Member, Rank, Role, STANDING, Standing};
-use super::{rendezvous, secret_file};
+use super::rendezvous;
+use super::settings::{ClusterError, ClusterSettings, settings};
+use super::standing::{Member, Role};
 use crate::clock::Clock;
-use crate::config::formation::SECRET_MIN;
-use crate::config::{ClusterRole, data_files};
+use crate::config::data_files;
 use crate::net::control_socket;
-use crate::net::listener::{self, ListenError, address};
-use crate::net::tls::TlsError;
-use crate::random::random;
-use axum::routing::post;
-use axum::{Json, Router};
-use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
-use leveret_cluster::metadata::NodeRole;
-use leveret_cluster::transport::{Identity, Transport};
-use leveret_cluster::wire::ClusterId;
-use leveret_cluster::{JoinError, JoinRequest, MemberConfig, join};
+use crate::net::listener::{self, address};
+use axum::Router;
+use leveret_cluster::MemberConfig;
+use leveret_cluster::ids::{DataDirId, Incarnation};
+use leveret_cluster::transport::Transport;
 use leveret_config::Config;
 use leveret_ctl::control_api::AppState;
 use leveret_node::Membership;
@@ -34,52 +28,6 @@ use tracing::warn;
 
 /// The listen backlog for peers. Clusters are small.
 const BACKLOG: u32 = 64;
-
-/// An error in starting as a cluster node.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
-    /// The membership files cannot be read or written.
-    #[error(transparent)]
-    Folder(#[from] MembershipFileError),
-    /// The data directory belongs to a cluster node, but clustering is not configured.
-    #[error(
-        "this data directory belongs to node {0} of a cluster; restore its Erlang cookie or `cluster.listen` and `cluster.secret`, or use another directory"
-    )]
-    NotConfigured(NodeId),
-    /// The cluster secret is missing or too short.
-    #[error(
-        "`cluster.listen` needs an Erlang cookie, or `cluster.secret` or `cluster.secret_file` with at least 8 characters, identical on all nodes"
-    )]
-    NoSecret,
-    /// The secret file cannot be read.
-    #[error("cluster.secret_file: {path}: {reason}")]
-    SecretFile {
-        /// The file's path.
-        path: String,
-        /// The system error.
-        reason: String,
-    },
-    /// The `cluster.tls` files are missing or invalid.
-    #[error("cluster.tls: {0}")]
-    Tls(#[from] TlsError),
-    /// The peer listener cannot be opened.
-    #[error("cluster.listen: {0}")]
-    Listen(#[from] ListenError),
-}
-
-/// The validated cluster configuration.
-#[derive(Clone)]
-pub(crate) struct ClusterSettings {
-    pub(crate) identity: Identity,
-    /// The address at which peers reach this node.
-    pub(crate) address: Arc<str>,
-    pub(crate) role: NodeRole,
-    /// The TLS layer of `identity`, for reloads.
-    pub(crate) tls: Option<Arc<MutualTls>>,
-    pub(super) sources: Arc<Sources>,
-    /// Whether this process has found its cluster by discovery.
-    pub(super) is_first_start: bool,
-}
 
 /// The control socket, whose routes the peer listener serves too, and the background tasks.
 pub(crate) struct ControlPlane {
@@ -245,105 +193,4 @@ pub(super) fn bind(
 
 fn failed(source: std::io::Error) -> ClusterError {
     ClusterError::Folder(MembershipFileError::new("the cluster listener", &source))
-}
-
-/// Reads the secret and the certificates.
-pub(super) fn settings(
-    config: &Config,
-    clock: &Arc<Clock>,
-) -> Result<ClusterSettings, ClusterError> {
-    let cluster = &config.cluster;
-    let secret = if cluster.secret_file.is_empty() {
-        cluster.secret.0.clone()
-    } else {
-        std::fs::read(&cluster.secret_file).map(secret_file::decode).map_err(|error| {
-            ClusterError::SecretFile {
-                path: cluster.secret_file.clone(),
-                reason: error.to_string(),
-            }
-        })?
-    };
-    let secret = secret.trim();
-    if secret.chars().count() < SECRET_MIN {
-        return Err(ClusterError::NoSecret);
-    }
-    let clock = Arc::clone(clock);
-    let tls = MutualTls::new(&cluster.tls)?.map(Arc::new);
-    let identity = Identity {
-        cluster: ClusterId::default(),
-        node: NodeId::default(),
-        name: config.node_name.as_str().into(),
-        secret: secret.as_bytes().into(),
-        wrap: tls.clone().map(|tls| tls as _),
-        clock: Arc::new(move || clock.now()),
-        draw: random,
-    };
-    let address = if cluster.advertise.is_empty() {
-        default_advertise(config)
-    } else {
-        cluster.advertise.clone()
-    };
-    let role = match cluster.role {
-        ClusterRole::Data => NodeRole::Data,
-        ClusterRole::Witness => NodeRole::Witness,
-    };
-    let (sources, address) = (Arc::new(Sources::new(config, &address)), address.into());
-    Ok(ClusterSettings { identity, address, role, tls, sources, is_first_start: false })
-}
-
-/// Returns the default for `cluster.advertise`: the listen address, with the host name in place of
-/// a wildcard.
-fn default_advertise(config: &Config) -> String {
-    let listen = &config.cluster.listen;
-    let (host, port) = listen.rsplit_once(':').unwrap_or((listen, ""));
-    let is_wildcard = matches!(host, "" | "0.0.0.0" | "[::]" | "*");
-    if !is_wildcard {
-        return listen.clone();
-    }
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    format!("{host}:{port}")
-}
-
-impl ClusterSettings {
-    /// Takes on the identity of a member. The address stays the configured one.
-    fn adopt(&mut self, record: Option<&MemberRecord>) {
-        if let Some(record) = record {
-            self.identity.cluster = record.cluster();
-            self.identity.node = record.node();
-            self.role = record.role();
-        }
-    }
-
-    pub(super) fn rank(&self) -> Rank {
-        let (address, name) = (self.address.to_string(), self.identity.name.to_string());
-        Rank { is_unlisted: !self.sources.lists_this_node(), address, name }
-    }
-
-    /// Returns the route that tells other nodes this one's `role`.
-    fn standing_router(&self, role: Role) -> Router {
-        let standing = Standing { rank: self.rank(), role };
-        Router::new().route(STANDING, post(async move || Json(standing)))
-    }
-
-    /// Joins the cluster that `seed` belongs to.
-    pub(crate) async fn join(&self, seed: &str) -> Result<MemberRecord, JoinError> {
-        let (name, address) = (Arc::clone(&self.identity.name), Arc::clone(&self.address));
-        let request = JoinRequest { name, address, role: self.role };
-        let non_member = Identity {
-            cluster: ClusterId::default(),
-            node: NodeId::default(),
-            ..self.identity.clone()
-        };
-        let (joined, cluster) = join(&non_member, seed, request).await?;
-        let mut record =
-            MemberRecord::new(cluster, joined.node, &self.address, self.role, &joined.others);
-        record.seed = Some(seed.to_owned());
-        Ok(record)
-    }
-
-    /// Returns the membership of the first node of a new cluster.
-    pub(crate) fn create_cluster(&self) -> MemberRecord {
-        let cluster = ClusterId(u128::from_le_bytes(random()));
-        MemberRecord::new(cluster, NodeId(1), &self.address, self.role, &[])
-    }
 }

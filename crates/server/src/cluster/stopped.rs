@@ -7,9 +7,11 @@
 use super::app::{App, Order};
 use super::joining::{self, FAREWELL_TIMEOUT, Joiner, Reset};
 use super::membership::{self, MemberRecord};
-use super::routes::{NOT_CONFIGURED, Rejection};
+use super::responses::Rejection;
+use super::routes::NOT_CONFIGURED;
+use super::settings::{ClusterError, ClusterSettings};
 use super::standing::{Rank, Role, STANDING, Standing};
-use super::start::{self, ClusterSettings, ControlPlane};
+use super::start::{self, ControlPlane};
 use crate::clock::Clock;
 use crate::storage::data_dir::DataDir;
 use axum::Router;
@@ -59,7 +61,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<Order> {
     let data_dir = DataDir::lock(&config.data_dir)?;
     let app = App::new(&config.node_name, AppState::Stopped);
-    let record = membership::apply_pending(data_dir.path()).map_err(start::ClusterError::from)?;
+    let record = membership::apply_pending(data_dir.path()).map_err(ClusterError::from)?;
     let bound = start::bind(config, &Arc::new(Clock::start()), record.as_ref())?;
     let settings = bound.as_ref().map(|(settings, _)| settings.clone());
     let is_empty = AtomicBool::new(record.is_none() && n_messages == 0);
@@ -130,13 +132,13 @@ async fn join_cluster(
     let (n_messages, level_max) = (node.n_messages, stopped.level_max);
     let joiner = Joiner { settings, record, count_messages: &|| n_messages, reset, level_max };
     let Some(joined) = joiner.join(&target).await? else {
-        return Ok(super::routes::already_member());
+        return Ok(super::responses::already_member());
     };
     membership::schedule_join(stopped.data_dir.path(), &joined)?;
     node.record = membership::apply_pending(stopped.data_dir.path())?;
     node.n_messages = 0;
     stopped.is_empty.store(false, Ordering::Release);
-    Ok(super::routes::joined(&joined))
+    Ok(super::responses::joined(&joined))
 }
 
 /// Starts the broker, even if a pending reset fails.

@@ -1,6 +1,6 @@
 //! [`StartError`]: the reasons why a broker does not start.
 
-use crate::cluster::start::ClusterError;
+use crate::cluster::settings::ClusterError;
 use crate::config::ConfigError;
 use crate::config::definitions::DefinitionsError;
 use crate::monitor::traces::TracesError;

@@ -1,14 +1,17 @@
 //! The addresses at which a node looks for its peers, for each discovery backend.
 
-use super::kubernetes::Api;
-use crate::config::formation::{
-    Backend, DEFAULT_PORT, Formation, Pod, host_of, join_address, port_of,
-};
+mod kubernetes;
+
 use leveret_cluster::admission::discovery::{List, Presence, Rule};
 use leveret_cluster::metadata::NODES_MAX;
 use leveret_config::Config;
 use std::net::SocketAddr;
 use std::time::Duration;
+
+use crate::config::formation::{
+    Backend, DEFAULT_PORT, Formation, Pod, host_of, join_address, port_of,
+};
+use kubernetes::Api;
 
 /// How long a DNS lookup may take. The resolver waits 5 s for each name server that is down.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -23,8 +26,8 @@ pub(super) struct Candidate {
 }
 
 /// The discovery settings of a node.
-pub(in crate::cluster) struct Sources {
-    pub(in crate::cluster) formation: Formation,
+pub(super) struct Sources {
+    pub(super) formation: Formation,
     seeds: Vec<String>,
     seed_nodes: usize,
     /// The address that this node advertises.
@@ -35,7 +38,7 @@ pub(in crate::cluster) struct Sources {
 }
 
 impl Sources {
-    pub(in crate::cluster) fn new(config: &Config, own: &str) -> Self {
+    pub(super) fn new(config: &Config, own: &str) -> Self {
         let (formation, cluster) = (Formation::of(config), &config.cluster);
         let (mut pod, mut api) = (None, None);
         if formation.backend == Backend::Kubernetes {
@@ -53,12 +56,12 @@ impl Sources {
     }
 
     /// Returns whether the node is configured to have peers.
-    pub(in crate::cluster) fn is_configured(&self) -> bool {
+    pub(super) fn is_configured(&self) -> bool {
         self.formation.backend != Backend::Seeds || self.seeds.iter().any(|seed| *seed != self.own)
     }
 
     /// Returns whether the seeds include this node's own address.
-    pub(in crate::cluster) fn lists_this_node(&self) -> bool {
+    pub(super) fn lists_this_node(&self) -> bool {
         self.seeds.contains(&self.own)
     }
 
@@ -67,13 +70,13 @@ impl Sources {
     }
 
     /// Returns the number of nodes that the configuration names, if it names one.
-    pub(in crate::cluster) fn expected_size(&self) -> Option<usize> {
+    pub(super) fn expected_size(&self) -> Option<usize> {
         let is_list = matches!(self.formation.backend, Backend::Seeds | Backend::Classic);
         self.formation.size_hint.or_else(|| Some(self.seeds.len()).filter(|n| is_list && *n > 1))
     }
 
     /// Returns every address at which a peer may run.
-    pub(in crate::cluster) async fn addresses(&self) -> Vec<String> {
+    pub(super) async fn addresses(&self) -> Vec<String> {
         let candidates = self.list().await.1.into_iter().filter(|it| it.address != self.own);
         candidates.flat_map(|it| [Some(it.address), it.fallback]).flatten().collect()
     }

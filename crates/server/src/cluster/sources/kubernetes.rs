@@ -1,8 +1,4 @@
 //! Lists the pods of a service through the Kubernetes API, with the pod's service account.
-// rabbitmq: rabbitmq_peer_discovery_k8s, up to 4.0
-
-use super::sources::Candidate;
-use crate::config::formation::join_address;
 use leveret_client::http::{
     HttpClient, HttpOptions, HttpUrl, Identity, Method, Redirects, Trust, send,
 };
@@ -11,6 +7,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
+// rabbitmq: rabbitmq_peer_discovery_k8s, up to 4.0
+
+use super::Candidate;
+use crate::config::formation::join_address;
 
 /// The directory of the service account's files.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
