@@ -42,8 +42,8 @@ pub use messages::{
 #[doc(hidden)]
 pub use pace::PeerPace;
 pub use producers::{Duplicates, ProducerState, PublishSet, SequenceGap};
-pub use progress::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
-pub use replica::{ISR_LAG_MS, NotLeader, RecoveredReplica, Replica};
+pub use progress::{APPEND_BYTES_MAX, ISR_LAG_MS, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
+pub use replica::{NotLeader, RecoveredReplica, Replica};
 pub use status::{FollowerStatus, ReplicaStatus};
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod health;
 mod heartbeat;
 mod leader;
 mod level;
+mod local;
 mod log;
 mod lookout;
 mod machine;

@@ -9,8 +9,8 @@
 //! safe.
 
 use super::messages::ReplicaMessage;
-use super::progress::{Progress, RESEND_AFTER_MS};
-use super::replica::{ISR_LAG_MS, Replica, Role};
+use super::progress::{ISR_LAG_MS, Progress, RESEND_AFTER_MS};
+use super::replica::{Replica, Role};
 use crate::ids::NodeId;
 use leveret_model::Timestamp;
 

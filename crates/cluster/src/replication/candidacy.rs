@@ -8,8 +8,8 @@
 
 use super::effects::Effects;
 use super::messages::{Append, Conflict, ReplicaMessage};
-use super::progress::RESEND_AFTER_MS;
-use super::replica::{ISR_LAG_MS, Replica, Role};
+use super::progress::{ISR_LAG_MS, RESEND_AFTER_MS};
+use super::replica::{Replica, Role};
 use crate::bugs::Regression;
 use crate::ids::{Epoch, NodeId, Position};
 use crate::metadata::{ClusterCommand, QueueAssignment};

@@ -150,7 +150,19 @@ impl Pace {
         }
     }
 
-    fn postpone_rejoin(&mut self, now: Timestamp) {
+    /// Adds the last finished hold to `peer`. Returns whether the follower now counts as slow,
+    /// because its node is slow and has held up this queue too.
+    pub(super) fn report_to(&mut self, peer: &mut PeerPace, now: Timestamp) -> bool {
+        let Some(hold) = self.finished.take() else { return false };
+        peer.add(hold, now);
+        let is_slow = peer.is_slow(now) && hold.held_ms >= HELD_MIN_MS && !self.is_removed;
+        if is_slow {
+            self.n_slow_periods = SLOW_PERIODS;
+        }
+        is_slow
+    }
+
+    pub(super) fn postpone_rejoin(&mut self, now: Timestamp) {
         let doublings = self.n_removals.saturating_sub(1).min(DOUBLINGS_MAX);
         self.rejoin_at = Some(now.plus(KEEP_UP_MS << doublings));
     }

@@ -7,7 +7,6 @@ use super::messages::{
     Ack, Append, Conflict, ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart,
 };
 use super::pace::Pace;
-use super::replica::ISR_LAG_MS;
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::limits::Limits;
 use crate::rare::Rare;
@@ -30,6 +29,10 @@ pub const RESEND_AFTER_MS: u64 = 500;
 /// The most times that the resend timeout doubles while nothing is answered. With many queues the
 /// answers can take seconds, and resends at a fixed rate would delay them further.
 const BACKOFF_DOUBLINGS_MAX: u8 = 3;
+
+/// How long a follower may be behind without progress before the leader proposes to remove it from
+/// the ISR, in milliseconds. Confirms stall for that long.
+pub const ISR_LAG_MS: u64 = 2_000;
 
 /// A resend timeout that doubles each time it expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -10,6 +10,7 @@ use super::leader::Leader;
 use super::log::{Entry, OpLog, WriteTicket};
 use super::manual_sync::ManualSync;
 use super::messages::{Ack, ReplicaMessage, StaleEpoch};
+use super::pace::PeerPace;
 use super::producers::{ProducerState, ProducerTable};
 use crate::bugs::Bug;
 use crate::ids::{Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
@@ -17,10 +18,6 @@ use crate::liveness::LEASE_OVER_MS;
 use crate::metadata::{Handover, LeaderRef, QueueAssignment};
 use leveret_model::{OpIndex, QueueId, Timestamp};
 use std::sync::Arc;
-
-/// How long a follower may be behind without progress before the leader proposes to remove it from
-/// the ISR, in milliseconds. Confirms stall for that long.
-pub const ISR_LAG_MS: u64 = 2_000;
 
 /// A replica's state as recovered from disk.
 #[derive(Clone, Debug, Default)]
@@ -374,5 +371,37 @@ impl Replica {
             commit: self.commit,
         };
         fx.sends.push((leader, ReplicaMessage::Ack(ack)));
+    }
+
+    /// Adds this leader's last measurement of `node` to `peer`, and removes the follower from the
+    /// ISR if that is slow and has held up this queue too. Call it after [`Replica::receive`].
+    #[doc(hidden)]
+    pub fn report_pace(
+        &mut self,
+        node: NodeId,
+        peer: &mut PeerPace,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(pace) = leader.follower(node).and_then(|it| it.pace.as_mut()) else { return };
+        if pace.report_to(peer, now) {
+            self.advance(now, fx);
+        }
+    }
+
+    /// Keeps the removed followers out of the ISR while their nodes are slow, which a quiet queue
+    /// cannot see by itself. Call it before [`Replica::tick`].
+    #[doc(hidden)]
+    pub fn keep_out_slow_peers(&mut self, now: Timestamp, pace_of: impl Fn(NodeId) -> PeerPace) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        for follower in &mut leader.followers {
+            if let Some(pace) = &mut follower.pace
+                && pace.is_removed()
+                && pace_of(follower.node).is_slow(now)
+            {
+                pace.postpone_rejoin(now);
+            }
+        }
     }
 }

@@ -7,19 +7,17 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::election::{self, VOTE_TIMEOUT};
 use super::handler::RequestHandler;
 use super::health;
+use super::local::SLOW_MS;
 use super::messages::{LONG_LEASE_VERSION, RaftRequest, RaftResponse};
 use super::quorum::{VoterSets, has_majority};
 use crate::ids::NodeId;
 use crate::metadata::{Metadata, NodeState};
-
-/// The commit delay from which a leader looks for a successor, in milliseconds.
-const SLOW_MS: u64 = 150;
 
 /// How many times shorter the commit delay of a successor must be.
 const ADVANTAGE: u64 = 4;
@@ -34,31 +32,6 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest round trip that is measured.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
-
-/// How long all writes must have been slow before the leader blames its disk.
-const SLOW_DISK_AFTER: Duration = Duration::from_secs(5);
-
-/// The speed of the writes to the Raft log.
-#[derive(Default)]
-pub(super) struct WriteTimes {
-    last_ms: u64,
-    /// The start of the current series of slow writes.
-    slow_since: Option<Instant>,
-    /// Whether that series has lasted for [`SLOW_DISK_AFTER`].
-    is_lasting: bool,
-}
-
-impl WriteTimes {
-    pub(super) fn note(&mut self, started: Instant, took: Duration) {
-        self.last_ms = took.as_millis() as u64;
-        self.slow_since = (self.last_ms >= SLOW_MS).then(|| self.slow_since.unwrap_or(started));
-        self.is_lasting = self.slow_since.is_some_and(|since| started - since >= SLOW_DISK_AFTER);
-    }
-
-    fn lasting_ms(&self) -> u64 {
-        if self.is_lasting { self.last_ms } else { 0 }
-    }
-}
 
 /// Resigns whenever this node is a slow leader. Runs until it is dropped.
 pub(super) async fn watch(handler: RequestHandler) {

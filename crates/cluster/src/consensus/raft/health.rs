@@ -1,18 +1,15 @@
 //! Carries each node's [`HealthReport`] to the Raft leader and the [`Partitions`] back, and keeps
 //! Raft leadership away from a node that its peers cannot dial.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_model::Timestamp;
-use parking_lot::Mutex;
 use tracing::warn;
 
 use super::handler::RequestHandler;
-use super::heartbeat::HeartbeatTask;
 use super::messages::{RaftRequest, RaftResponse};
 use crate::ids::{Incarnation, NodeId};
-use crate::liveness::{HealthReport, LEASE_MS, Partitions};
+use crate::liveness::{HealthReport, LEASE_MS};
 use crate::metadata::{ClusterCommand, FeatureLevel};
 
 /// How long after a majority's last acknowledgement the leader refuses votes, in milliseconds.
@@ -30,30 +27,9 @@ const RELAY_FOR_MS: u64 = 2_000;
 
 const UNREACHABLE: &str = "most voters cannot connect to this node";
 
-/// The latest report of this node, and the latest response of a Raft leader.
-#[derive(Default)]
-pub(super) struct LocalHealth {
-    /// `None` until the node exchanges frames.
-    report: Mutex<Option<HealthReport>>,
-    partitions: Mutex<Option<Partitions>>,
-    /// The latest response that came directly from a leader, and when. Relayed ones are not passed
-    /// on again, so none outlives its leader.
-    direct: Mutex<Option<(Partitions, Timestamp)>>,
-    resigned_at: Mutex<Option<Timestamp>>,
-}
-
-impl LocalHealth {
-    /// Sets the report to send, and takes the response that has arrived since the last call.
-    pub(super) fn exchange(&self, report: HealthReport) -> Option<Partitions> {
-        *self.report.lock() = Some(report);
-        self.partitions.lock().take()
-    }
-}
-
 /// Sends this node's report to the Raft leader, and stores the response. A node that is cut off
 /// from the leader learns of that partition from a peer.
-pub(super) async fn send_report(task: Arc<HeartbeatTask>) {
-    let (handler, incarnation) = (&task.handler, task.incarnation);
+pub(super) async fn send_report(handler: &RequestHandler, incarnation: Incarnation) {
     let health = &handler.shared.health;
     let report = health.report.lock().clone();
     let Some(report) = report else { return };
@@ -61,14 +37,14 @@ pub(super) async fn send_report(task: Arc<HeartbeatTask>) {
         return;
     }
     let leader = handler.raft.metrics().borrow().current_leader;
-    let mut peers = task.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
+    let mut peers = handler.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
     peers.retain(|peer| Some(peer.0) != leader);
     for to in leader.map(NodeId).into_iter().chain(peers) {
         let response = if to.0 == handler.me {
             Ok(receive_report(handler, to, incarnation, report.clone()))
         } else {
             let request = RaftRequest::Health { incarnation, report: report.clone() };
-            task.network.request(to.0, &request, Duration::from_millis(LEASE_MS)).await
+            handler.network.request(to.0, &request, Duration::from_millis(LEASE_MS)).await
         };
         *health.partitions.lock() = match response {
             Ok(RaftResponse::Partitions(partitions)) => {
@@ -111,12 +87,11 @@ pub(super) fn refuses_votes(handler: &RequestHandler) -> bool {
 /// They cannot dial this leader then, and it would fence them all. Returns whether it did. A dead
 /// node proves nothing: a new leader fences its predecessor before the first heartbeats arrive.
 pub(super) fn resign_if_unreachable(
-    task: &HeartbeatTask,
+    handler: &RequestHandler,
     commands: &[ClusterCommand],
     now: Timestamp,
 ) -> bool {
-    let handler = &task.handler;
-    let connected = task.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
+    let connected = handler.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
     let fences_connected = |command: &ClusterCommand| matches!(command, ClusterCommand::Fence { node, .. } if connected.contains(node));
     if !commands.iter().any(fences_connected) {
         return false;

@@ -69,7 +69,8 @@ impl HeartbeatTask {
             ran_at = this.allow_for_pause(ran_at);
             this.sync_peers();
             tokio::spawn(Arc::clone(&this).send_heartbeat());
-            tokio::spawn(health::send_report(Arc::clone(&this)));
+            let task = Arc::clone(&this);
+            tokio::spawn(async move { health::send_report(&task.handler, task.incarnation).await });
             let is_leader = this.handler.is_leader();
             if is_leader {
                 this.run_controller(!was_leader);
@@ -273,7 +274,7 @@ impl HeartbeatTask {
             health::resign_if_cut_off(handler, now);
             Vec::new()
         };
-        if health::resign_if_unreachable(self, &commands, now) {
+        if health::resign_if_unreachable(handler, &commands, now) {
             return;
         }
         for command in &commands {

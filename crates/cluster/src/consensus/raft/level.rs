@@ -7,16 +7,15 @@
 //! blocks joins and registrations, waits until its whole log is applied, asks every member, and
 //! only then appends the command.
 
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::handler::RequestHandler;
+use super::local::allowed_by;
 use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::ids::{Incarnation, NodeId};
@@ -51,50 +50,6 @@ pub enum LevelBlocker {
     /// The member did not report.
     #[error("does not answer")]
     Unreachable,
-}
-
-/// This process's state for raising the feature level.
-pub(super) struct LocalLevel {
-    /// The operator's limit.
-    max: AtomicU8,
-    /// Set once this process has registered.
-    incarnation: OnceLock<Incarnation>,
-    /// Held exclusively while the level is being raised, and shared while a join or registration is
-    /// appended.
-    gate: RwLock<()>,
-}
-
-impl Default for LocalLevel {
-    fn default() -> Self {
-        Self { max: AtomicU8::new(u8::MAX), incarnation: OnceLock::new(), gate: RwLock::new(()) }
-    }
-}
-
-impl LocalLevel {
-    pub(super) fn set_max(&self, max: FeatureLevel) {
-        self.max.store(max.0, Ordering::Release);
-    }
-
-    pub(super) fn report(&self) -> LevelReport {
-        LevelReport {
-            incarnation: self.incarnation.get().copied().unwrap_or_default(),
-            supported: FeatureLevel::SUPPORTED,
-            max: FeatureLevel(self.max.load(Ordering::Acquire)),
-        }
-    }
-
-    /// Returns the entry that takes a new Raft log to the highest allowed level, unless that is 0.
-    pub(super) fn first_entry(&self) -> Option<StoredChange> {
-        let level = allowed_by(self.report());
-        let raise = ClusterCommand::RaiseFeatureLevel { level, members: Vec::new() };
-        (level > FeatureLevel::V0).then_some(StoredChange::Cluster(raise))
-    }
-
-    /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard
-    /// until it is appended.
-    pub(super) async fn admit(&self, batch: &Batch) -> Option<RwLockReadGuard<'_, ()>> {
-        if batch.adds_or_registers_node() { Some(self.gate.read().await) } else { None }
-    }
 }
 
 /// The result of asking every member what it supports.
@@ -173,11 +128,6 @@ fn limit(
     (allowed < FeatureLevel::SUPPORTED).then_some((allowed, blocker))
 }
 
-/// Returns the highest level that both this build and the reporting process allow.
-fn allowed_by(report: LevelReport) -> FeatureLevel {
-    report.supported.min(report.max).min(FeatureLevel::SUPPORTED)
-}
-
 /// Runs on every member, and raises the level while that member is the Raft leader.
 pub(super) struct LevelRaiser {
     handler: RequestHandler,
@@ -193,8 +143,7 @@ impl LevelRaiser {
         transport: Arc<Transport>,
         incarnation: Incarnation,
     ) -> Self {
-        let is_first = handler.shared.level.incarnation.set(incarnation).is_ok();
-        assert!(is_first, "a process registers once");
+        handler.shared.level.register(incarnation);
         Self { handler, transport, logged: Vec::new() }
     }
 
@@ -242,7 +191,7 @@ impl LevelRaiser {
     }
 
     async fn raise(&self) -> Option<()> {
-        let _no_arrivals = self.handler.shared.level.gate.write().await;
+        let _no_arrivals = self.handler.shared.level.block_arrivals().await;
         // Once this empty entry is applied, so is every join and registration before it.
         self.append(None).await?;
         let Survey { target, members, .. } =
@@ -265,6 +214,7 @@ impl LevelRaiser {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::raft::local::LocalLevel;
     use crate::ids::DataDirId;
     use crate::metadata::{Metadata, MetadataChanges, NodeRole};
 

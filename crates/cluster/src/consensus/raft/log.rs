@@ -14,7 +14,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::append::payload_bytes;
-use super::commit_delay::WriteTimes;
+use super::local::WriteTimes;
 use super::shared::Shared;
 use super::types::{
     Config, RaftDataError, RaftEntry, RaftLogId, StorageError, StorageIOError, Vote, entry_bytes,

@@ -14,9 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use super::commit_delay::WriteTimes;
-use super::health::LocalHealth;
-use super::level::LocalLevel;
+use super::local::{LocalHealth, LocalLevel, WriteTimes};
 use super::probation::VoteGate;
 use super::succession::Succession;
 use super::types::RaftDataError;

@@ -2,10 +2,7 @@
 
 use leveret_model::Timestamp;
 
-use super::{HELD_MIN_MS, KEEP_UP_MS, PERIOD_MS, SLOW_PERIODS};
-use crate::ids::NodeId;
-use crate::replication::effects::Effects;
-use crate::replication::replica::{Replica, Role};
+use super::{KEEP_UP_MS, PERIOD_MS, SLOW_PERIODS};
 
 /// The least mean time per entry that a slow node holds, in milliseconds. It is higher than that of
 /// one follower, because it costs every active queue an in-sync replica.
@@ -40,7 +37,7 @@ impl PeerPace {
         now < self.slow_until
     }
 
-    fn add(&mut self, hold: Hold, now: Timestamp) {
+    pub(super) fn add(&mut self, hold: Hold, now: Timestamp) {
         let elapsed_ms = now.since(self.period_start);
         // One burst or stall counts for one period, however long its entries take.
         if hold.total_ms > elapsed_ms {
@@ -71,43 +68,6 @@ impl PeerPace {
         } else {
             self.n_slow_periods = u64::from(SLOW_PERIODS);
             self.slow_until = now.plus(KEEP_UP_MS);
-        }
-    }
-}
-
-impl Replica {
-    /// Adds this leader's last measurement of `node` to `peer`, and removes the follower from the
-    /// ISR if that is slow and has held up this queue too. Call it after [`Replica::receive`].
-    #[doc(hidden)]
-    pub fn report_pace(
-        &mut self,
-        node: NodeId,
-        peer: &mut PeerPace,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(pace) = leader.follower(node).and_then(|it| it.pace.as_mut()) else { return };
-        let Some(hold) = pace.finished.take() else { return };
-        peer.add(hold, now);
-        if peer.is_slow(now) && hold.held_ms >= HELD_MIN_MS && !pace.is_removed {
-            pace.n_slow_periods = SLOW_PERIODS;
-            self.advance(now, fx);
-        }
-    }
-
-    /// Keeps the removed followers out of the ISR while their nodes are slow, which a quiet queue
-    /// cannot see by itself. Call it before [`Replica::tick`].
-    #[doc(hidden)]
-    pub fn keep_out_slow_peers(&mut self, now: Timestamp, pace_of: impl Fn(NodeId) -> PeerPace) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        for follower in &mut leader.followers {
-            if let Some(pace) = &mut follower.pace
-                && pace.is_removed
-                && pace_of(follower.node).is_slow(now)
-            {
-                pace.postpone_rejoin(now);
-            }
         }
     }
 }
