@@ -14,7 +14,6 @@
 //! In a stream, where nothing expires, `expires` holds the arrival time.
 
 pub(crate) mod hops;
-mod keys;
 #[doc(hidden)]
 pub mod sections;
 #[doc(hidden)]
@@ -24,7 +23,9 @@ pub mod sequence;
 
 use crate::time::Timestamp;
 use bytes::Bytes;
+use leveret_codec::{ArrayView, Properties, ValueView};
 use sections::Sections;
+use smallvec::SmallVec;
 
 /// A body of at least this many bytes is held by reference instead of being copied into the block.
 /// Below it, a copy is cheaper than reference counting and a vectored write.
@@ -407,6 +408,24 @@ impl<'a> Record<'a> {
             expires_at: self.expires_at(),
             body: self.body(),
         }
+    }
+
+    /// Returns all routing keys, the message's own key first.
+    #[must_use]
+    pub fn routing_keys(&self) -> SmallVec<[&'a [u8]; 4]> {
+        let own = std::iter::once(self.routing_key());
+        own.chain(self.cc_keys()).chain(self.hidden_keys()).collect()
+    }
+
+    /// Returns the keys in the CC header, unless it is excluded from routing.
+    pub(crate) fn cc_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let headers =
+            if self.cc_spent() { None } else { Properties::new(self.properties()).headers() };
+        let keys = match headers.and_then(|headers| headers.get("CC")) {
+            Some(ValueView::Array(keys)) => keys,
+            _ => ArrayView::default(),
+        };
+        keys.iter().map_while(Result::ok).filter_map(ValueView::as_bytes)
     }
 }
 

@@ -2,7 +2,6 @@
 //! messages. The client protocols route their own publishes.
 
 mod dead_letters;
-mod firehose;
 mod grants;
 mod group_letters;
 mod history;
@@ -17,6 +16,7 @@ use leveret_engine::drops::DropCause;
 use leveret_engine::event::EventMessage;
 use leveret_engine::exchange::ExchangeState;
 use leveret_engine::exchange::rules::RuleInput;
+use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
 use leveret_engine::topology::Vhost;
@@ -25,8 +25,8 @@ use leveret_engine::{
     Block, ConfirmRun, Exchange, PublishBatch, QueueId, QueueMeta, Routable, RouteDecision, Routed,
     Timestamp,
 };
-use leveret_frontend::Screening;
 use leveret_frontend::memory::untracked_bytes;
+use leveret_frontend::{Screening, Tap, TapEvent};
 use smallvec::SmallVec;
 
 use crate::dedup::Deduplicator;
@@ -362,5 +362,42 @@ impl EventSink for Router {
     fn publish_event(&self, vhost: &str, message: &EventMessage, turn: &mut Turn<'_>) {
         let EventMessage { exchange, key, block } = message;
         self.send_diagnostic(vhost, &InternalMessage::new(exchange, &[key], block, BROKER), turn);
+    }
+}
+
+/// Publishes trace messages to the firehose exchange of a vhost.
+// rabbitmq: rabbit_trace
+impl Router {
+    /// Traces a publish or a delivery. `local` is the broker's address on the client's connection.
+    pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
+        let connection = format!("{} -> {local}", tap.peer);
+        let Some(trace) = self.trace_message(tap, &connection) else { return };
+        let keys = [trace.routing_key.as_slice()];
+        let message = InternalMessage::new(EXCHANGE, &keys, &trace.block, BROKER);
+        self.send_diagnostic(tap.vhost, &message, turn);
+    }
+
+    fn trace_message(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
+        let topology = self.state.topology().read();
+        let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
+        let routed: Vec<&str>;
+        let event = match tap.event {
+            TapEvent::Published(queues) => {
+                routed = queues.iter().filter_map(|id| name(*id)).collect();
+                Event::Published(&routed)
+            }
+            TapEvent::Delivered { queue, redelivered } => {
+                Event::Delivered { queue: name(queue)?, redelivered }
+            }
+        };
+        let observation = Observation {
+            node: self.state.name(),
+            vhost: tap.vhost,
+            connection,
+            channel: tap.channel,
+            user: tap.user,
+            event,
+        };
+        TraceMessage::new(&tap.record, &observation)
     }
 }

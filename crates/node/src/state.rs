@@ -2,15 +2,12 @@
 //!
 //! [`NodeState`] hands the tables out. The code that acts on them is in the modules above this one.
 
-mod baseline;
 mod connections;
 mod consumer;
 mod demand;
-mod disk;
 mod drop_samples;
 mod exchanges;
 mod huge_turns;
-mod id_map;
 mod ids;
 mod journal;
 mod lease;
@@ -36,7 +33,6 @@ mod shortage;
 mod throttle;
 mod timers;
 mod turn;
-mod usage;
 mod watch;
 mod work;
 
@@ -67,7 +63,6 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 
 use self::connections::ConnectionTable;
-use self::disk::DiskProgress;
 use self::exchanges::ExchangeTable;
 use self::ids::Ids;
 use self::journal::Journal;
@@ -83,9 +78,8 @@ pub(crate) use self::consumer::{PROTOCOL_ARGUMENT, ProxyConsumer, decode_deliver
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
-pub(crate) use self::id_map::IdMap;
 pub(crate) use self::ids::{
-    attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
+    IdMap, attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
     producer_channel, producer_id, producer_of,
 };
 pub use self::journal::ChunkLoad;
@@ -101,7 +95,7 @@ pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
 pub(crate) use self::publish_window::{InFlight, PublishWindow};
 pub(crate) use self::queues::{
-    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, is_state_stream,
+    Deletion, DeliveredByKind, QueueCell, Usage, add_delivered, declare_counts, is_state_stream,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::received::unpack_received;
@@ -115,7 +109,6 @@ pub(crate) use self::timers::{AT_ONCE, Armed, Timer};
 pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
 };
-pub(crate) use self::usage::Usage;
 pub use self::watch::LinkWatch;
 pub(crate) use self::work::{count_entries, count_visits};
 #[cfg(test)]
@@ -688,5 +681,29 @@ impl NodeState {
     /// Sets the configuration for new connections.
     pub(crate) fn set_connection_config(&self, config: ConnectionConfig) {
         *self.connection_config.lock() = Arc::new(config);
+    }
+}
+
+/// Tracks whether the group commits that were handed to the store complete.
+/// It holds the numbers after the newest sealed group and after the newest synced one.
+#[derive(Default)]
+pub(crate) struct DiskProgress {
+    sealed: AtomicU64,
+    synced: AtomicU64,
+}
+
+impl DiskProgress {
+    pub(crate) fn note_sealed(&self, group: u64) {
+        self.sealed.fetch_max(group + 1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_synced(&self, group: u64) {
+        self.synced.fetch_max(group + 1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of the oldest group that waits for the disk.
+    pub(crate) fn oldest_pending(&self) -> Option<u64> {
+        let synced = self.synced.load(Ordering::Relaxed);
+        (synced < self.sealed.load(Ordering::Relaxed)).then_some(synced)
     }
 }

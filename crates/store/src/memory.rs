@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::batch::check::check;
 use crate::histogram::Recorder;
 use crate::{
     Batch, BodyId, ChunkIndex, ChunkKey, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
@@ -22,6 +21,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+use crate::batch::check;
 use state::{Sealed, State};
 
 /// An in-memory [`MessageStore`] that can simulate crashes and corruption.

@@ -21,7 +21,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::batch::check::{RECORD_BYTES_MAX, check};
 use crate::commit_log::CommitLog;
 use crate::histogram::Recorder;
 use crate::segments::{Content, Kind, Segments, Span};
@@ -68,6 +67,7 @@ pub use open::OpenReport;
 pub use repair::{RepairReport, repair, repair_with_rescue};
 pub use staging::StagingDir;
 
+use crate::batch::{RECORD_BYTES_MAX, check};
 use bad_sectors::DamagedChunks;
 use chunk_data::{ChunkLocation, IfUnreadable};
 use chunks::Chunks;

@@ -11,12 +11,12 @@ use leveret_engine::{ChannelKey, Confirm, ConnectionId, QueueId, Timestamp, link
 use leveret_frontend::contract::{Event, Protocol};
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
 use leveret_frontend::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Unstored,
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, FlowsInfo,
+    Unstored,
 };
 use parking_lot::{Mutex, RwLock};
 
-use super::baseline::{Baseline, Window};
-use super::id_map::IdMap;
+use super::ids::IdMap;
 use super::mailbox::Mailbox;
 use super::presence::Presence;
 use super::publish_window::PublishWindow;
@@ -24,6 +24,13 @@ use super::shards::Shards;
 
 /// The maximum age of a busy connection's details in the management API, in milliseconds.
 const INFO_AGE_MS: u64 = 1000;
+
+/// The age in milliseconds at which a baseline is replaced, and at which a connection without a
+/// newer snapshot counts as idle.
+const RATE_WINDOW_MS: u64 = 5_000;
+
+/// The shortest time over which a rate is computed, in milliseconds.
+const RATE_WINDOW_MS_MIN: u64 = 1_000;
 
 /// The state that a connection shares with the rest of the node.
 pub(crate) struct ConnectionHandle {
@@ -436,4 +443,47 @@ pub struct Endpoints {
     pub local: Arc<str>,
     /// The negotiated TLS parameters, or `None` without TLS.
     pub tls: Option<Arc<TlsView>>,
+}
+
+/// An earlier snapshot of a connection's counters per exchange and queue, for their rates.
+///
+/// The counters of the channels that had any, a few seconds before the current snapshot.
+#[derive(Default)]
+struct Baseline {
+    at: Timestamp,
+    /// Ordered by channel number.
+    channels: Box<[(ChannelKey, FlowsInfo)]>,
+}
+
+/// The time between a baseline and the current snapshot.
+pub(crate) struct Window<'a> {
+    /// `None` if the connection is idle.
+    baseline: Option<&'a Baseline>,
+    /// The length in milliseconds; never 0.
+    pub(crate) ms: u64,
+}
+
+impl Baseline {
+    /// Takes over an outgoing snapshot from the time `at`, if the baseline is old enough.
+    fn advance(&mut self, channels: &[ChannelInfo], at: Timestamp, now: Timestamp) {
+        if now.since(self.at) >= RATE_WINDOW_MS {
+            let used = channels.iter().filter(|it| it.flows != FlowsInfo::default());
+            *self = Self { at, channels: used.map(|it| (it.key, it.flows.clone())).collect() };
+        }
+    }
+
+    /// Returns the window up to a snapshot from the time `at`.
+    fn window(&self, at: Timestamp, now: Timestamp) -> Window<'_> {
+        let baseline = (now.since(at) < RATE_WINDOW_MS).then_some(self);
+        Window { baseline, ms: at.since(self.at).max(RATE_WINDOW_MS_MIN) }
+    }
+}
+
+impl<'a> Window<'a> {
+    /// Returns a channel's counters at the start of the window, if it had any.
+    pub(crate) fn earlier(&self, channel: &'a ChannelInfo) -> Option<&'a FlowsInfo> {
+        let Some(Baseline { channels, .. }) = self.baseline else { return Some(&channel.flows) };
+        let at = channels.binary_search_by_key(&channel.key.number, |it| it.0.number).ok()?;
+        (channels[at].0 == channel.key).then_some(&channels[at].1)
+    }
 }

@@ -10,7 +10,7 @@ use leveret_engine::{Queue, QueueId};
 use parking_lot::Mutex;
 
 use super::NodeState;
-use super::id_map::IdMap;
+use super::ids::IdMap;
 use super::queues::QueueCell;
 
 /// The values of a [`DemandCell`].

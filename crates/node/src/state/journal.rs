@@ -23,9 +23,7 @@ mod closing;
 mod generation;
 mod loads;
 mod pressure;
-mod producers;
 mod replicas;
-mod requests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,7 +46,7 @@ use parking_lot::{Condvar, Mutex};
 use self::loads::LoadQueue;
 use self::pressure::Pressure;
 use super::connections::ConnectionHandle;
-use super::id_map::IdMap;
+use super::ids::IdMap;
 use super::queues::QueueCell;
 
 pub(crate) use self::cell::JournalState;
@@ -89,6 +87,10 @@ const YIELD_WAIT: Duration = Duration::from_millis(10);
 
 /// The assumed size of an op without its messages, in bytes.
 const OP_BYTES: usize = 48;
+
+/// The most that one group pages out, as a multiple of the largest write backlog. Publishers wait
+/// until the whole group is written.
+const PAGED_MAX_BACKLOGS: usize = 2;
 
 /// The ops that wait for a group commit, and other requests to the store's writer.
 #[derive(Default)]
@@ -388,6 +390,73 @@ impl Journal {
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Relaxed)
     }
+
+    /// Requests that the next groups free `bytes` of memory.
+    pub(crate) fn request_paging(&self, bytes: usize) {
+        self.paging.store(bytes, Ordering::Relaxed);
+        let waker = self.open.lock().waker.take();
+        wake(waker);
+    }
+
+    /// Requests that the next group removes obsolete chunks.
+    pub(crate) fn request_sweep(&self) {
+        self.sweep.store(true, Ordering::Relaxed);
+        let waker = self.open.lock().waker.take();
+        wake(waker);
+    }
+
+    /// Returns whether a group commit is requested even without ops.
+    fn wants_group(&self) -> bool {
+        self.has_paging_request()
+            || self.sweep.load(Ordering::Relaxed)
+            || self.checkpoints_wanted.load(Ordering::Acquire)
+    }
+
+    /// Returns the most bytes that one group pages out, or replaces by rewriting chunks.
+    pub(crate) fn step_bytes(&self) -> usize {
+        self.backlog_max.0.load(Ordering::Relaxed).saturating_mul(PAGED_MAX_BACKLOGS)
+    }
+
+    /// Takes this group's share of the paging request, in bytes. Later groups free the rest.
+    pub(crate) fn take_paging(&self) -> usize {
+        let max = self.step_bytes();
+        let less = |wanted: usize| Some(wanted.saturating_sub(max));
+        let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        wanted.unwrap_or_default().min(max)
+    }
+
+    /// Returns whether a paging request still waits for the store's writer.
+    pub(crate) fn has_paging_request(&self) -> bool {
+        self.paging.load(Ordering::Relaxed) > 0
+    }
+
+    /// Withdraws the rest of the paging request, because nothing more can be paged out.
+    pub(crate) fn cancel_paging(&self) {
+        self.paging.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns and clears the request for a sweep.
+    pub(crate) fn take_sweep(&self) -> bool {
+        self.sweep.swap(false, Ordering::Relaxed)
+    }
+
+    /// Clears the request for checkpoints, before they are made.
+    pub(crate) fn clear_checkpoint_request(&self) {
+        self.checkpoints_wanted.store(false, Ordering::Release);
+    }
+
+    /// Records the result of a memory check.
+    pub(crate) fn set_pressure(&self, reading: PressureReading) {
+        if self.pressure.update(reading) {
+            // Transient messages cause no group commit that would resume their publishers.
+            self.resume_throttled(&mut self.open.lock());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn pressure(&self) -> &Pressure {
+        &self.pressure
+    }
 }
 
 /// Keeps the open group from closing. It is released on drop, even if the turn panics.
@@ -487,6 +556,15 @@ impl OpenGroup {
         state.entry.store(at as u32, Ordering::Relaxed);
         at
     }
+
+    /// Moves the staged positions of a queue into its entry, the one at index `at`.
+    fn take_staged(&mut self, queue: QueueId, at: usize) {
+        let staged = self.staged.extract_if(.., |(of, ..)| *of == queue);
+        self.entries[at]
+            .producers
+            .0
+            .extend(staged.map(|(_, producer, position)| (producer, position)));
+    }
 }
 
 fn wake(waker: Option<Waker>) {
@@ -506,5 +584,43 @@ pub(super) fn op_size(logged: &EmittedOp) -> usize {
         QueueOp::SessionState(change) => change.bytes() + OP_BYTES,
         QueueOp::Track(change) => change.bytes() + OP_BYTES,
         _ => OP_BYTES,
+    }
+}
+
+/// Writes producer positions to the commit log, so that an unreplicated queue recognises resent
+/// publishes after a restart.
+///
+/// *Invariant:* a position is in the same record as the publishes that it covers. In an earlier
+/// record it would confirm messages that a crash has lost; in a later one it would admit
+/// duplicates.
+impl Journal {
+    /// Stages a position to be written with the queue's next ops. The caller holds the queue's lock
+    /// until it has appended them.
+    pub(crate) fn stage_position(
+        &self,
+        queue: QueueId,
+        producer: ProducerId,
+        position: PublishSet,
+    ) {
+        self.open.lock().staged.push((queue, producer, position));
+    }
+
+    /// Appends positions whose publishes are all in the journal already. The caller holds the
+    /// queue's lock.
+    pub(crate) fn store_positions(&self, cell: &Arc<QueueCell>, mut update: Producers) {
+        if update.0.is_empty() {
+            return;
+        }
+        let bytes = update.0.len() * OP_BYTES;
+        let waker = {
+            let mut open = self.open.lock();
+            let at = open.entry(cell, false);
+            open.is_urgent = true;
+            open.entries[at].producers.0.append(&mut update.0);
+            open.bytes += bytes;
+            self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+            open.waker_if_due()
+        };
+        wake(waker);
     }
 }

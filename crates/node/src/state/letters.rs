@@ -10,7 +10,7 @@ use leveret_engine::queue::Attempt;
 use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, QueueId, Seq};
 use parking_lot::Mutex;
 
-use super::id_map::IdMap;
+use super::ids::IdMap;
 
 /// The channel that the confirms of letters are addressed to. No client has connection 0.
 const LETTER_CHANNEL: ChannelKey =

@@ -24,7 +24,7 @@ use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::{DeadLetter, Effects, QueueId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::id_map::IdMap;
+use super::ids::IdMap;
 
 thread_local! {
     /// Whether this thread has a routing lock. Only the check of the lock order reads it.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::batch::check::NOT_IN_RECORD;
+use crate::batch::NOT_IN_RECORD;
 use crate::frame::{self, ChunkAddress};
 use crate::keys::CHUNK_KEY;
 use crate::{Batch, BodyId, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, StoreError, StoredItem, keys};

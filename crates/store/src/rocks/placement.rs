@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::chunk_data::{ChunkLocation, IfUnreadable, append_pieces, read_part, trailer};
 use super::{RocksStore, into_store_error};
-use crate::batch::check::NOT_IN_RECORD;
+use crate::batch::NOT_IN_RECORD;
 use crate::commit_log::Record;
 use crate::segments::{Kind, Part, ScannedParts, path_of};
 use crate::{

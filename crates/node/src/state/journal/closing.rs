@@ -8,7 +8,7 @@ use leveret_store::Slot;
 
 use super::cell::JournalState;
 use super::{ClosedGroup, HOLD_WAIT, Journal, OpenGroup, wake};
-use crate::state::id_map::IdMap;
+use crate::state::ids::IdMap;
 use crate::state::queues::QueueCell;
 
 /// The slots that a group commit deletes, and those among them that must be exported first.

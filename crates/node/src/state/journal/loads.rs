@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::{Generation, Scope};
 use crate::state::connections::ConnectionHandle;
-use crate::state::id_map::IdMap;
+use crate::state::ids::IdMap;
 use crate::state::mailbox::Retry;
 use crate::state::queues::QueueCell;
 
