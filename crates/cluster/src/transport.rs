@@ -24,7 +24,6 @@ mod incumbents;
 mod link_timer;
 mod listen;
 mod outbox;
-mod pacing;
 mod path_check;
 mod peer;
 mod read_lag;

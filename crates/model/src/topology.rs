@@ -22,7 +22,6 @@ pub(crate) mod link_owners;
 mod link_progress;
 mod mirrored;
 pub(crate) mod parameters;
-mod patterns;
 mod pauses;
 mod policies;
 #[doc(hidden)]

@@ -5,7 +5,6 @@ mod backlog;
 mod changes;
 mod closing;
 mod difference;
-mod fencing;
 mod mirroring;
 mod recent;
 mod schedule_queues;
@@ -13,10 +12,13 @@ mod schedule_queues;
 mod tests;
 mod transient;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
+use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges, MetadataEvent};
+use leveret_cluster::rare::Rare;
 use leveret_cluster::{
     ApplyResult, DurableState, LogCommand, MetadataEntry, StateMachine, StateSnapshot,
     TopologyOutcome,
@@ -24,8 +26,9 @@ use leveret_cluster::{
 use leveret_engine::command::Outcome;
 use leveret_engine::timeline::Note;
 use leveret_engine::{
-    Applied, BindingSpec, BrokerError, Command, Timestamp, Topology, TopologyCommand,
+    Applied, BindingSpec, BrokerError, Command, ConnectionId, Timestamp, Topology, TopologyCommand,
 };
+use leveret_frontend::contract::Event;
 
 use self::backlog::AssignmentBacklog;
 use self::changes::{ChangeHandler, FollowUp};
@@ -42,11 +45,15 @@ use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
 use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator};
 use crate::replication::ReplicaManager;
 use crate::routing::Router;
-use crate::state::{NodeState, Peers};
+use crate::state::{NodeState, Peers, is_created_by};
 use crate::stats::Stats;
 
 #[cfg(test)]
 pub(crate) use self::transient::EXPECTED_MS;
+
+/// The reply text that such a client gets, with code 320.
+const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
+                                      non-durable queues may have missed messages";
 
 /// The Raft state machine of a node: applies committed entries and snapshots.
 pub(crate) struct MetadataApplier {
@@ -482,5 +489,51 @@ fn may_move_links(command: &ClusterCommand, changes: &MetadataChanges) -> bool {
         ClusterCommand::NoteDurable { .. } | ClusterCommand::NoteLog { .. } => false,
         ClusterCommand::Alter(_) => may_change_epochs(command, changes),
         _ => true,
+    }
+}
+
+/// Disconnects the clients that read a non-durable queue of this node, once the node learns that it
+/// was fenced.
+///
+/// Peers do not route to the queues of a fenced node, but keep confirming publishes. A subscriber
+/// that stayed connected would silently miss those messages.
+impl MetadataApplier {
+    /// Ends the subscriptions and locks that a fence of this node may have made stale.
+    fn on_fenced(&self, now: Timestamp) {
+        self.disconnect_subscribers();
+        self.coordinator.end_locks(now);
+    }
+
+    /// Closes the connections that own, consume from or poll a non-durable queue of this node.
+    fn disconnect_subscribers(&self) {
+        let Some(me) = self.peers.membership() else { return };
+        self.state.note_interruption();
+        let cells = self.state.queues().all();
+        let mut readers = BTreeSet::<ConnectionId>::new();
+        let mut n_queues = 0;
+        let is_unmirrored = |queue| {
+            is_created_by(queue, me.incarnation) && self.peers.metadata().queue(queue).is_none()
+        };
+        for cell in cells.iter().filter(|cell| is_unmirrored(cell.id)) {
+            n_queues += 1;
+            readers.extend(self.state.queue_meta(cell.id).and_then(|meta| meta.exclusive_owner));
+            let queue = cell.queue.lock();
+            readers.extend(queue.consumers().map(|view| view.spec.channel.connection));
+        }
+        if n_queues == 0 || Regression::SubscriberMissesGap.is_planted() {
+            return;
+        }
+        let mut handles = self.state.connections().all();
+        handles.retain(|handle| readers.contains(&handle.id) || handle.polls_transient());
+        tracing::warn!(
+            n_queues,
+            n_connections = handles.len(),
+            "this node was unreachable for longer than cluster.node_timeout; its non-durable \
+             queues may have missed messages, and their clients are disconnected"
+        );
+        for handle in handles {
+            Rare::SubscribersDisconnected.reached();
+            handle.mailbox.post(Event::forced_close(FENCED_TEXT));
+        }
     }
 }

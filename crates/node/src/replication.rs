@@ -10,31 +10,30 @@
 //! This module feeds inputs to the logs. [`crate::executor`] applies their effects.
 
 mod assignment;
-mod paces;
 mod repair;
 mod room;
 mod scrub;
 mod snapshots;
-mod suspects;
 #[cfg(test)]
 mod tests;
 mod validate;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::replication;
-use leveret_cluster::replication::{Backlog, ProducerState, ReplicaMessage};
+use leveret_cluster::replication::{Backlog, PeerPace, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
+use parking_lot::Mutex;
 
 use self::assignment::AssignmentApplier;
-use self::paces::PeerPaces;
 use self::repair::ChunkRepair;
 use self::room::CopyAdmission;
 use self::snapshots::SnapshotSender;
-use self::suspects::SuspectReplicas;
 use self::validate::SuspendedFollowers;
 use crate::executor::QueueExecutor;
 use crate::proposals::MetadataProposer;
@@ -290,5 +289,68 @@ impl ReplicaManager {
             queue.postpone_overdue_expiry(now);
             queue.tick(now, fx);
         });
+    }
+}
+
+/// How much each peer holds up the queues that this node leads.
+///
+/// A peer's pace has one writer, the reader of its frames, which can therefore work on a copy.
+#[derive(Default)]
+struct PeerPaces(Mutex<BTreeMap<NodeId, PeerPace>>);
+
+impl PeerPaces {
+    fn of(&self, node: NodeId) -> PeerPace {
+        self.0.lock().get(&node).copied().unwrap_or_default()
+    }
+
+    fn update(&self, node: NodeId, pace: PeerPace, peers: &Peers, now: Timestamp) {
+        let before = self.0.lock().insert(node, pace).unwrap_or_default();
+        if pace.is_slow(now) && !before.is_slow(now) {
+            let name = peers.metadata().node(node).map(|it| it.name.to_string());
+            tracing::warn!(
+                %node, name,
+                "a slow peer delays confirms, so quorum queues and streams that have a majority \
+                 without it stop waiting for it; check its link and its disk"
+            );
+        }
+    }
+}
+
+/// Has a replica from a repaired store discarded once its leader proves to be running. Until then
+/// it may be the best copy left, but it must not follow, because its log may have holes.
+///
+/// Keeps replication messages from this node's suspect replicas.
+struct SuspectReplicas {
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+}
+
+impl SuspectReplicas {
+    fn new(peers: &Arc<Peers>, proposer: &Arc<MetadataProposer>) -> Self {
+        Self { peers: Arc::clone(peers), proposer: Arc::clone(proposer) }
+    }
+
+    /// Removes the messages for suspect replicas, and proposes to discard those that `from` leads.
+    /// The leader repeats its messages, and so a proposal that has failed.
+    fn intercept(&self, from: NodeId, messages: &mut Vec<ReplicaMessage>, now: Timestamp) {
+        let Some(me) = self.peers.membership() else { return };
+        let mut discards = Vec::new();
+        self.peers.with_metadata(|metadata| {
+            if !metadata.has_suspects() {
+                return;
+            }
+            messages.retain(|message| {
+                let queue = message.queue();
+                let Some(rid) = metadata.suspect_on(queue, me.node) else { return true };
+                if metadata.queue(queue).is_some_and(|assignment| assignment.is_led_by(from)) {
+                    discards.push(ClusterCommand::Damaged { queue, node: me.node, rid });
+                }
+                false
+            });
+        });
+        discards.dedup();
+        for discard in discards {
+            self.proposer.propose_cluster_command(discard, now, Box::new(drop));
+        }
     }
 }

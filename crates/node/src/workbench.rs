@@ -8,7 +8,6 @@ mod checks;
 mod job;
 mod jobs;
 mod selector;
-mod slots;
 
 pub use checks::{accepted, check_access, check_login};
 pub use job::{Job, JobPlan};

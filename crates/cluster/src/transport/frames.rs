@@ -11,13 +11,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::task::coop::{has_budget_remaining, unconstrained};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::error;
 
 use super::PeerFrameHandler;
 use super::handshake::Connection;
 use super::outbox::{Batch, Outbox};
-use super::pacing::pause_after;
 use super::path_check::{PADDED_EVERY, padding};
 use super::read_lag::ReadLag;
 use super::stream::{FrameReader, Reader, StreamError, Writer};
@@ -36,6 +35,19 @@ const WHOLE_FRAME_BYTES_MAX: usize = 4 << 20;
 
 /// How often a receiver that is behind reports that.
 const LAG_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The payload up to which a frame is never followed by a pause.
+const UNPACED_BYTES_MAX: usize = 32 << 10;
+
+/// The least rate of reading, in bytes per millisecond. Acks and small messages wait behind the
+/// large frames, so a stalled disk must not stop those.
+const BYTES_PER_MS_MIN: usize = 4 << 10;
+
+/// The longest pause. It is well below the silence at which the sender closes the connection.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// How often a pause checks whether it can end.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Writes the outbox and keepalives to the connection, until it closes or the peer falls silent.
 pub(super) async fn send(
@@ -236,5 +248,49 @@ struct ReceiveGuard<'a> {
 impl Drop for ReceiveGuard<'_> {
     fn drop(&mut self) {
         self.frames.silent(self.from);
+    }
+}
+
+/// Slows a frame connection down to the speed of the receiver's disk, while its memory is short.
+///
+/// The socket is not read meanwhile, so the sender's bulk traffic waits for the peer connection's
+/// budget. Heartbeats, leases and Raft use the call connection.
+///
+/// Waits after a frame with a payload of `bytes` while `is_congested`, for a bounded time.
+async fn pause_after(bytes: usize, is_congested: impl Fn() -> bool) {
+    if bytes <= UNPACED_BYTES_MAX || !is_congested() {
+        return;
+    }
+    let pause = Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64).min(PAUSE_MAX);
+    let relief = async {
+        while is_congested() {
+            sleep(PAUSE_CHECK_INTERVAL).await;
+        }
+    };
+    // Either outcome ends the pause.
+    let _ = timeout(pause, relief).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Returns whether a pause ends within `ms`, if the first `n_congested` checks find congestion.
+    async fn ends_within(ms: u64, bytes: usize, n_congested: u32) -> bool {
+        let n_checks = Cell::new(0);
+        let is_congested = || n_checks.replace(n_checks.get() + 1) < n_congested;
+        timeout(Duration::from_millis(ms), pause_after(bytes, is_congested)).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_ends_with_the_congestion_or_at_its_bound() {
+        assert!(ends_within(1, UNPACED_BYTES_MAX, u32::MAX).await);
+        assert!(ends_within(50, 16 << 20, 5).await);
+        for (bytes, ms) in [(256 << 10, 64), (16 << 20, 1000)] {
+            assert!(!ends_within(ms - 10, bytes, u32::MAX).await);
+            assert!(ends_within(ms + 10, bytes, u32::MAX).await);
+        }
     }
 }

@@ -5,24 +5,24 @@
 //! out. This module reads the header and builds the message that is released.
 // rabbitmq: x-delayed-message (community plugin)
 
-mod header;
-
 use super::retained::republish_block;
+use crate::annotation::number;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq};
+use crate::limits::DELAY_MS_MAX;
 use crate::record::Record;
 use crate::time::Timestamp;
-use leveret_codec::Properties;
+use leveret_codec::{
+    Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
+};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
 pub use crate::renamed::delay::*;
 
-#[doc(hidden)]
-pub use header::delay_of;
-
 /// The prefix of a backing queue's name. The exchange name follows it.
 pub const PREFIX: &str = crate::names::DELAYED_QUEUE_PREFIX;
+const DELAY: &[u8] = b"x-delay";
 
 /// Returns the name of an exchange's backing queue.
 #[must_use]
@@ -66,7 +66,7 @@ impl DueMessage {
     pub fn released(&self, now: Timestamp) -> Block {
         let record = self.record();
         let before = Properties::new(record.properties());
-        let mut block = republish_block(&record, &header::negated(before), now);
+        let mut block = republish_block(&record, &negated(before), now);
         if record.redelivered() {
             block.mark_redelivered(0, record.failures());
         }
@@ -74,5 +74,119 @@ impl DueMessage {
             block.mark_cc_spent(0);
         }
         block
+    }
+}
+
+/// Returns the requested delay in milliseconds, at most [`DELAY_MS_MAX`], or `None` if the header
+/// is missing, not a number or not positive.
+#[doc(hidden)]
+pub fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
+    let delay = u64::try_from(number(headers?.get(DELAY)?)?).ok()?;
+    (delay > 0).then_some(delay.min(DELAY_MS_MAX))
+}
+
+/// Returns the properties with `x-delay` negated.
+fn negated(properties: Properties<'_>) -> Vec<u8> {
+    let headers = properties.headers().unwrap_or_default();
+    let mut table = Vec::with_capacity(headers.as_bytes().len() + 8);
+    let mut writer = TableWriter::new(&mut table);
+    for field in headers.fields().map_while(Result::ok) {
+        match (field.key, number(field.value)) {
+            (DELAY, Some(delay)) => writer.value(DELAY, opposite(delay)),
+            _ => writer.copy(&field),
+        }
+    }
+    let changes = PropertyChanges { headers: Change::Set(&table), ..PropertyChanges::default() };
+    let mut out = Vec::new();
+    match rewrite(properties.as_bytes(), &changes, &mut out) {
+        Ok(()) => out,
+        // The properties were validated when the message was published.
+        Err(_) => properties.as_bytes().to_vec(),
+    }
+}
+
+fn opposite(delay: i64) -> ValueView<'static> {
+    let opposite = delay.saturating_neg();
+    i32::try_from(opposite).map_or(ValueView::Long(opposite), ValueView::Int)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leveret_codec::{PropertiesWriter, Table, Value};
+
+    fn delay(value: Value) -> Option<u64> {
+        let table = Table(vec![("x-delay".into(), value)]).to_bytes();
+        delay_of(Some(TableView::new(&table)))
+    }
+
+    #[test]
+    fn a_delay_may_be_any_kind_of_number() {
+        for value in [
+            Value::Int(5000),
+            Value::Long(5000),
+            Value::UnsignedShort(5000),
+            Value::Double(5000.9),
+            Value::Float(5000.0),
+            Value::Decimal { scale: 1, value: 50_009 },
+            "5000".into(),
+        ] {
+            assert_eq!(delay(value.clone()), Some(5000), "{value:?}");
+        }
+        assert_eq!(delay(Value::Long(u32::MAX.into())), Some(u32::MAX.into()));
+        for value in [
+            Value::Int(0),
+            Value::Int(-1),
+            Value::Double(f64::NAN),
+            Value::Double(0.5),
+            Value::Decimal { scale: 255, value: 1 },
+            "soon".into(),
+            Value::Bool(true),
+            Value::Void,
+        ] {
+            assert_eq!(delay(value.clone()), None, "{value:?}");
+        }
+        assert_eq!(delay_of(None), None);
+    }
+
+    #[test]
+    fn long_delays_are_honoured_up_to_the_maximum() {
+        let sixty_days = 60 * 86_400_000;
+        assert_eq!(delay(Value::Long(sixty_days)), Some(sixty_days as u64));
+        for value in [Value::Long(i64::MAX), Value::Double(1e300), "99999999999999999999".into()] {
+            assert_eq!(delay(value.clone()), Some(DELAY_MS_MAX), "{value:?}");
+        }
+    }
+
+    #[test]
+    fn delay_header_is_negated_and_other_headers_are_unchanged() {
+        let negate = |value| {
+            let headers = Table(vec![
+                ("a".into(), Value::Int(1)),
+                ("x-delay".into(), value),
+                ("b".into(), "x".into()),
+            ]);
+            let bytes = PropertiesWriter {
+                content_type: Some(b"text/plain"),
+                headers: Some(&headers.to_bytes()),
+                message_id: Some(b"m"),
+                ..PropertiesWriter::default()
+            };
+            let out = negated(Properties::new(&bytes.to_bytes().unwrap()));
+            let out = Properties::new(&out);
+            assert_eq!(out.message_id(), Some(&b"m"[..]));
+            assert_eq!(out.content_type(), Some(&b"text/plain"[..]));
+            Table::try_from(out.headers().unwrap()).unwrap()
+        };
+        let expected = |delay| {
+            Table(vec![
+                ("a".into(), Value::Int(1)),
+                ("x-delay".into(), delay),
+                ("b".into(), "x".into()),
+            ])
+        };
+        assert_eq!(negate(Value::Short(7)), expected(Value::Int(-7)));
+        assert_eq!(negate("700".into()), expected(Value::Int(-700)));
+        assert_eq!(negate(Value::Long(1 << 32)), expected(Value::Long(-(1 << 32))));
     }
 }

@@ -9,16 +9,18 @@
 //! durable topology, never on transient state, the configuration or a limit.
 //! [`Topology::submit_command`] therefore makes all such checks before the command is proposed.
 
+use super::parameters::{PATTERN, POLICY, is_policy};
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::compare_flag;
-use crate::auth::{Dialect, Dialects};
+use crate::auth::{Dialect, Dialects, Pattern, PatternText, fill_topic_pattern};
 use crate::command::{
     Applied, BindingSpec, Change, Command, Destination, ExchangeDeclare, Outcome, QueueDeclare,
     TopologyCommand,
 };
 use crate::error::{BrokerError, RecordKind, ResourceName};
-use crate::parameter::links;
+use crate::parameter::{ParameterValue, links};
+use crate::policy::federation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -354,8 +356,8 @@ impl Topology {
             Command::PutVhost(spec) => self.check_vhost_limit(&spec.name).map(|()| None),
             other => {
                 self.admit_record(other)?;
-                super::patterns::check_federation(other)?;
-                super::patterns::check_budget(other, dialects).map(|()| None)
+                check_federation(other)?;
+                check_pattern_budget(other, dialects).map(|()| None)
             }
         }
     }
@@ -515,4 +517,41 @@ impl Change {
 /// reserved.
 fn reserved_by_durable_declare(resource: &ResourceName) -> Result<(), BrokerError> {
     compare_flag("durable", resource, true, false)
+}
+
+/// Rejects a command with a pattern that exceeds the budget.
+///
+/// Raft apply accepts every pattern that release 0.1.0 accepts. Replaying a log therefore neither
+/// loses a stored pattern nor revives a refused one, and all nodes agree on the queues that a
+/// policy selects. The budget is checked before a command is proposed.
+fn check_pattern_budget(command: &Command, dialects: Dialects) -> Result<(), BrokerError> {
+    let sources: Vec<&str> = match command {
+        Command::SetPermission(spec) => vec![&spec.configure, &spec.write, &spec.read],
+        Command::SetTopicPermission(spec) => vec![&spec.write, &spec.read],
+        Command::PutPolicy(spec) | Command::PutOperatorPolicy(spec) => vec![&spec.pattern],
+        Command::PutParameter { component, value, .. } if is_policy(component) => {
+            Vec::from_iter(value.get(PATTERN).and_then(ParameterValue::as_str))
+        }
+        _ => Vec::new(),
+    };
+    for (source, dialect) in sources.into_iter().zip(dialects) {
+        let text = PatternText::new(source, dialect);
+        Pattern::check_budget(&text)?;
+        if let Command::SetTopicPermission(spec) = command {
+            Pattern::check_budget(&fill_topic_pattern(&text, spec))?;
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a policy whose federation keys conflict or have a malformed pattern.
+fn check_federation(command: &Command) -> Result<(), BrokerError> {
+    match command {
+        Command::PutPolicy(spec) => federation::check(&spec.definition),
+        Command::PutParameter { component, value, .. } if &**component == POLICY => {
+            let definition = value.get("definition").and_then(ParameterValue::as_object);
+            definition.map_or(Ok(()), federation::check)
+        }
+        _ => Ok(()),
+    }
 }

@@ -3,7 +3,6 @@
 //! An operator's [`ArgumentPatch`] becomes a [`QueueChange`], which has the whole result. The
 //! caller checks its permissions, asks for its [`ChangePreview`], and proposes it.
 
-mod letters;
 mod patch;
 mod preview;
 
@@ -11,9 +10,10 @@ use super::queues::settings_of;
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::{self, compare_table_value, table};
+use crate::auth::{Resource, User};
 use crate::behaviour::NUMBERS_ARGUMENT;
 use crate::command::{Outcome, QueueChange, QueueDeclare};
-use crate::error::{BrokerError, ResourceName};
+use crate::error::{BrokerError, Permission, ResourceName};
 use crate::exchange::check::{self, BindingCheck};
 use crate::ids::QueueId;
 use crate::queue_meta::QueueMeta;
@@ -33,6 +33,28 @@ const FIXED_ARGUMENTS: [(&str, &str); 4] = [
     (table::CACHE_SIZE.name(), "the queue's stored deduplication keys depend on it"),
     (NUMBERS_ARGUMENT, "the sequence numbers of the stored messages depend on it"),
     (table::REQUIRES_SESSION.name(), "the sessions of the stored messages depend on it"),
+];
+
+/// The settings that decide which messages are dead-lettered, and where to. Those that keep a
+/// message from its consumers can let it expire.
+const DEAD_LETTER_SETTINGS: [&str; 17] = [
+    "message-ttl",
+    "max-length",
+    "max-length-bytes",
+    "overflow",
+    "single-active-consumer",
+    "delivery-limit",
+    "visibility-timeout",
+    "consumer-timeout",
+    "message-group-header",
+    "delayed-retry-min",
+    "delayed-retry-max",
+    "delayed-retry-type",
+    "delayed-retry-multiplier",
+    "delayed-retry-jitter",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "dead-letter-expired",
 ];
 
 impl QueueChange {
@@ -164,6 +186,30 @@ impl Topology {
             return Err(refusal(queue, "another change came first; check it, and try again"));
         }
         Ok(Arc::clone(queue))
+    }
+
+    /// Checks the permissions for the dead letters of a change, also if a policy sets the exchange.
+    ///
+    /// # Errors
+    /// The user may not read the queue, or write to that exchange.
+    #[doc(hidden)]
+    pub fn authorise_dead_letters(
+        &self,
+        user: &User,
+        preview: &ChangePreview,
+    ) -> Result<(), BrokerError> {
+        let queue = &preview.after;
+        let Some(target) = &queue.settings.dead_letter else { return Ok(()) };
+        if preview.settings.iter().any(|setting| DEAD_LETTER_SETTINGS.contains(&&*setting.name)) {
+            self.check(user, &queue.vhost, Permission::Read, Resource::Queue(&queue.name))?;
+            self.check(
+                user,
+                &queue.vhost,
+                Permission::Write,
+                Resource::Exchange(&target.exchange),
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -8,8 +8,8 @@ mod limiter;
 mod outbox;
 #[cfg(test)]
 mod tests;
-mod timeline;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
@@ -20,12 +20,12 @@ use leveret_cluster::wire::Frame;
 use leveret_engine::command::Change;
 use leveret_engine::event::EVENT_VHOST;
 use leveret_engine::event::cluster::{ClusterEvent, ClusterEventInfo};
-use leveret_engine::{QueueId, Timestamp};
+use leveret_engine::timeline::{Audience, Inbox, NAMES_MAX, Note};
+use leveret_engine::{QueueId, QueueMeta, Timestamp};
 use parking_lot::Mutex;
 
 use self::limiter::{Limiter, Summary};
 use self::outbox::{Outbox, PER_CHANGE_MAX};
-use self::timeline::ChangeNotes;
 use super::Events;
 use crate::state::{NodeState, Peers, Turn};
 use crate::stats::Stats;
@@ -337,5 +337,47 @@ fn log_summary(Summary { event: kind, reason, count }: &Summary) {
         tracing::warn!(event, count, "{text}");
     } else {
         tracing::info!(event, count, "{text}");
+    }
+}
+
+/// Notes cluster events for the timeline. The queues that one change affects in the same way share
+/// one entry per vhost.
+struct ChangeNotes<'a> {
+    inbox: &'a Inbox,
+    cause: &'a Cause,
+    at: Timestamp,
+    /// By the index of the event and the vhost.
+    queues: BTreeMap<(usize, Arc<str>), Note>,
+}
+
+impl<'a> ChangeNotes<'a> {
+    fn new(inbox: &'a Inbox, cause: &'a Cause, at: Timestamp) -> Self {
+        Self { inbox, cause, at, queues: BTreeMap::new() }
+    }
+
+    fn add_node(&self, ClusterEventInfo { event, node, detail, .. }: &ClusterEventInfo) {
+        let is_planned = *event == ClusterEvent::NodeDown && self.cause.is_planned_stop();
+        let detail = if is_planned { format!("node {node} has stopped") } else { detail.clone() };
+        let note = Note::new(event.name(), Audience::Monitoring, self.at, detail);
+        let is_warning = event.is_warning() && !is_planned;
+        self.inbox.note(Note { is_warning, ..note.on(Arc::clone(node)) });
+    }
+
+    fn add_queue(&mut self, event: ClusterEvent, of: &MetadataEvent, queue: &QueueMeta) {
+        let key = (event as usize, Arc::clone(&queue.vhost));
+        if let Some(note) = self.queues.get_mut(&key) {
+            note.count += 1;
+            note.names.extend((note.names.len() < NAMES_MAX).then(|| Arc::clone(&queue.name)));
+            return;
+        }
+        let detail = format!("because {}", self.cause.reason(of));
+        let note = Note::new(event.name(), Audience::Management, self.at, detail);
+        let (node, is_warning) = (self.cause.node().cloned(), event.is_warning());
+        let note = Note { node, is_warning, ..note.about(Some(&queue.vhost), &queue.name) };
+        self.queues.insert(key, note);
+    }
+
+    fn finish(self) {
+        self.queues.into_values().for_each(|note| self.inbox.tally(note));
     }
 }

@@ -6,7 +6,6 @@
 //! and reports the shortage to Raft, so that the queue can get its replica elsewhere. Below feature
 //! level 3 it can neither ask nor report, and stops a copy when the room runs out.
 
-mod estimate;
 mod ledger;
 
 use std::collections::BTreeMap;
@@ -16,9 +15,9 @@ use leveret_cluster::ids::{NodeId, ReplicaId};
 use leveret_cluster::metadata::{
     ClusterCommand, FeatureLevel, ReplicaAssignment, ReplicaRole, RoomReport, SyncMode,
 };
-use leveret_cluster::replication::{ReplicaMessage, RetainedPositions};
+use leveret_cluster::replication::{Replica, ReplicaMessage, RetainedPositions};
 use leveret_cluster::wire::{PeerFrame, Sizing};
-use leveret_engine::{OpIndex, QueueId, Timestamp};
+use leveret_engine::{OpIndex, Queue, QueueId, Timestamp};
 use parking_lot::Mutex;
 
 use self::ledger::{NEGLIGIBLE_BYTES, RoomLedger, Stage};
@@ -31,6 +30,9 @@ const REPEAT_MS: u64 = 1_000;
 
 /// The time that each copy adds to that interval, in milliseconds. It bounds the node's rate.
 const REPEAT_MS_PER_COPY: u64 = 2;
+
+/// The space that a stored message is assumed to take besides its counted bytes.
+const MESSAGE_OVERHEAD_BYTES: u64 = 64;
 
 /// Admits the replication messages for this node's out-of-sync replicas as far as they fit.
 pub(crate) struct CopyAdmission {
@@ -189,9 +191,9 @@ impl CopyAdmission {
         let guard = cell.replica.lock();
         let leader = guard.as_ref()?.replica()?;
         let role = leader.assignment()?.replica(follower)?.role;
-        Some(estimate::entry_bytes(leader, end).unwrap_or_else(|| match role {
+        Some(entry_bytes(leader, end).unwrap_or_else(|| match role {
             ReplicaRole::Learner(SyncMode::Natural) => 0,
-            _ => estimate::snapshot_bytes(&queue, has),
+            _ => snapshot_bytes(&queue, has),
         }))
     }
 
@@ -273,7 +275,7 @@ impl CopyAdmission {
     fn ask(&self, cell: &QueueCell, leader: NodeId, own: ReplicaAssignment) {
         let queue = cell.queue.lock();
         if let Some(replica) = cell.replica.lock().as_ref().and_then(|driver| driver.replica()) {
-            let query = estimate::query(cell.id, &queue, replica, own);
+            let query = sizing_query(cell.id, &queue, replica, own);
             self.peers.send_frame(leader, PeerFrame::Sizing(query));
         }
     }
@@ -339,4 +341,43 @@ fn history_of(cell: &QueueCell, own: ReplicaAssignment) -> History {
         None if own.member && replica.is_none() => History::Own,
         Some(_) | None => History::Empty,
     }
+}
+
+/// Describes the data of a follower whose assignment is `own`.
+fn sizing_query(id: QueueId, queue: &Queue, replica: &Replica, own: ReplicaAssignment) -> Sizing {
+    let end = Some(replica.log().end().index);
+    match own.role {
+        _ if replica.replica_id() != own.rid => {
+            Sizing::Query { queue: id, end: Some(OpIndex(0)), has: Vec::new() }
+        }
+        ReplicaRole::Learner(SyncMode::Copy) if replica.lacks_upto() > OpIndex(0) => {
+            Sizing::Query { queue: id, end: None, has: Vec::new() }
+        }
+        _ => Sizing::Query { queue: id, end, has: queue.next_positions() },
+    }
+}
+
+/// Returns the size of the leader's entries after `end`, or `None` if some are compacted.
+fn entry_bytes(leader: &Replica, end: Option<OpIndex>) -> Option<u64> {
+    let log = leader.log();
+    let end = end.filter(|end| *end >= log.base().index)?;
+    Some(log.bytes_between(end, log.end().index) as u64)
+}
+
+/// Estimates the size of a snapshot without the messages in `has`, from the mean message size.
+fn snapshot_bytes(queue: &Queue, has: &RetainedPositions) -> u64 {
+    let mut n_live = 0;
+    let mut n_lacking = 0;
+    for (priority, ranges, _) in queue.live_ranges() {
+        let known = has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end);
+        for range in ranges {
+            n_live += u64::from(range.n);
+            n_lacking += range.end().index().saturating_sub(known).min(u64::from(range.n));
+        }
+    }
+    let counts = queue.counts();
+    // The unacked messages of a stream are among its ready ones.
+    let unacked_bytes = if queue.is_stream() { 0 } else { counts.unacked_bytes };
+    let bytes = counts.ready_bytes + unacked_bytes + counts.dead_bytes + counts.delayed_bytes;
+    n_lacking.saturating_mul(bytes / n_live.max(1) + MESSAGE_OVERHEAD_BYTES)
 }

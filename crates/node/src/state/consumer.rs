@@ -3,7 +3,6 @@
 //! Deliveries from the leader wait in the consumer's inbox until the connection takes them. The
 //! inbox also tracks unacked messages, so that the consumer can resume after a failover.
 
-mod credit;
 mod grant;
 mod member;
 
@@ -21,13 +20,12 @@ use leveret_cluster::wire::proxy::{
 use leveret_engine::seq::RangeSet;
 use leveret_engine::session::{SessionClaim, SessionId, SessionNotice};
 use leveret_engine::{
-    Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Corrupt, Delivery,
-    Flow, QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
+    Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerId, ConsumerNotice, ConsumerSpec,
+    Corrupt, Delivery, Flow, QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
 };
 use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
-use self::credit::CreditShare;
 use self::grant::RelayedGrant;
 use self::member::RelayedMember;
 use super::connections::ConnectionHandle;
@@ -541,7 +539,7 @@ pub(crate) fn weight(delivery: &Delivery) -> u64 {
 
 /// Decodes a delivery from the leader. Returns `None` if its block is corrupt.
 pub(crate) fn decode_delivery(
-    to: leveret_engine::ConsumerId,
+    to: ConsumerId,
     messages: &DeliveryBatch,
     unpack: impl FnOnce(&Arc<[u8]>) -> Result<Block, Corrupt>,
 ) -> Option<Delivery> {
@@ -557,4 +555,54 @@ pub(crate) fn decode_delivery(
         returns: ReturnCounts { all, failed },
         from_stream: messages.from_stream,
     })
+}
+
+/// A proxied consumer's share of the prefetch limit of its channel, in messages.
+struct CreditShare {
+    credit: Arc<ChannelCredit>,
+    consumer: ConsumerId,
+    /// A no-ack consumer holds no credit, but waits while the channel has none.
+    no_ack: bool,
+    /// Credit for the client's unacked messages.
+    spent: u32,
+    /// Credit reserved for messages that are about to be delivered.
+    unspent: u32,
+}
+
+impl CreditShare {
+    /// Creates the share of a consumer that already has `spent` unacked messages.
+    fn new(credit: Arc<ChannelCredit>, spec: &ConsumerSpec, spent: u32) -> Self {
+        credit.force_take(spent);
+        Self { credit, consumer: spec.id, no_ack: spec.no_ack, spent, unspent: 0 }
+    }
+
+    /// Tries to reserve credit for `n` messages, and returns how many are covered.
+    fn reserve(&mut self, n: u32) -> u32 {
+        if self.no_ack {
+            return if self.credit.admits_no_ack() { n } else { 0 };
+        }
+        self.unspent += self.credit.try_take(self.consumer, n.saturating_sub(self.unspent));
+        self.unspent.min(n)
+    }
+
+    /// Spends credit on up to `n` messages, and returns how many may be delivered.
+    fn spend(&mut self, n: u32) -> u32 {
+        let n = self.reserve(n);
+        if !self.no_ack {
+            self.unspent -= n;
+            self.spent += n;
+        }
+        n
+    }
+
+    /// Releases the credit spent on up to `n` messages.
+    fn give_back(&mut self, n: u32) {
+        let n = n.min(self.spent);
+        self.spent -= n;
+        self.credit.give_back(n);
+    }
+
+    fn give_unspent_back(&mut self) {
+        self.credit.give_back(std::mem::take(&mut self.unspent));
+    }
 }

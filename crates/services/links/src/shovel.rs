@@ -3,11 +3,11 @@
 
 mod definition;
 mod level_rise;
-mod rebind;
 mod stamp;
 mod survey;
 mod tap;
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request, STREAM_OFFSET};
 use crate::transfer::stream::Stream;
 use crate::transfer::{
-    self, AckMode, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
+    self, AckMode, Caller, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
 };
 use crate::{Ending, Link, LinkContext, LinkError, StopSignal, log};
 use definition::{Definition, DeleteAfter, Origin, Target};
@@ -43,6 +43,9 @@ const LOST_CONSUMER_WAIT: Duration = Duration::from_secs(35);
 
 /// The time between two checks for that consumer.
 const LOST_CONSUMER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time between two repetitions of the binds. One that changes nothing costs no write.
+const REBIND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A dynamic or static shovel.
 #[derive(Debug)]
@@ -242,7 +245,7 @@ impl Shovel {
         let keep_source = async {
             tokio::select! {
                 () = rise.wait(), if started_held => {}
-                never = rebind::keep_bound(cx, caller, &binds, definition.reconnect_delay) => {
+                never = keep_bound(cx, caller, &binds, definition.reconnect_delay) => {
                     match never {}
                 }
             }
@@ -583,6 +586,41 @@ async fn declare_all(connection: &mut Connection, requests: &[Request]) -> Resul
         }
     }
     Ok(feed)
+}
+
+/// Restores a shovel's bindings at its source. An exchange that is deleted takes them along, and
+/// AMQP does not tell a consumer.
+///
+/// Repeats `binds` until it is dropped, and sooner after a failure if `retry_delay` is shorter. The
+/// transfer continues meanwhile, because the queue may still have messages, and may be exclusive.
+async fn keep_bound(
+    cx: &LinkContext,
+    source: Caller,
+    binds: &[Request],
+    retry_delay: Option<Duration>,
+) -> Infallible {
+    if binds.is_empty() {
+        return pending().await;
+    }
+    let mut delay = REBIND_INTERVAL;
+    loop {
+        sleep(delay).await;
+        let mut failure = None;
+        // One call each, so that a missing exchange does not keep the others from being bound.
+        for bind in binds {
+            if let Err(error) = source.call(bind.clone()).await {
+                failure.get_or_insert(error);
+            }
+        }
+        delay = REBIND_INTERVAL;
+        if let Some(error) = failure {
+            log::warning(
+                cx,
+                &format!("it misses an exchange's messages while it cannot bind to it: {error}"),
+            );
+            delay = retry_delay.map_or(delay, |it| it.min(delay));
+        }
+    }
 }
 
 #[cfg(test)]

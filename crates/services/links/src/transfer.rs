@@ -9,7 +9,6 @@
 
 mod calls;
 mod consumer;
-mod gate;
 mod intake;
 mod outage;
 mod progress;
@@ -18,7 +17,6 @@ mod rewrite;
 mod room;
 mod session;
 pub(crate) mod stream;
-mod surplus;
 mod unroutable;
 mod window;
 

@@ -7,7 +7,6 @@
 // spec: 2.4 connections, 2.5 sessions, 2.6 links
 
 mod error;
-mod idle;
 mod link;
 mod login;
 mod window;
@@ -17,11 +16,10 @@ use std::ops::Range;
 use bytes::BytesMut;
 use leveret_amqp10::{
     Attach, Begin, Close, Delivery, DeliveryState, Detach, Disposition, End, Flow, Frame,
-    FrameKind, Open, Performative, Role, Transfer,
+    FrameKind, Open, Performative, Role, Transfer, put_heartbeat,
 };
 
 pub use self::error::{Error, Scope};
-use self::idle::Idle;
 use self::link::Link;
 pub use self::link::LinkOptions;
 use self::login::Login;
@@ -34,6 +32,12 @@ const CHANNEL: u16 = 0;
 
 /// The size of the frames that are sent to a peer which would accept larger ones.
 const SENT_FRAME_BYTES_MAX: u32 = 256 << 10;
+
+/// The shortest time between two ticks, whatever a peer asks for.
+const TICK_INTERVAL_MS_MIN: u32 = 25;
+
+/// The number of heartbeats within the peer's timeout.
+const BEATS_PER_TIMEOUT: u32 = 3;
 
 /// A link of a session. Links are numbered from 0 in the order of [`Session::attach`].
 pub type LinkIndex = usize;
@@ -479,6 +483,45 @@ fn distance(from: u32, to: u32) -> i32 {
 #[inline]
 fn left_of(allowance: u32, base: u32, count: u32) -> u32 {
     allowance.saturating_sub(distance(base, count).max(0).cast_unsigned())
+}
+
+/// The idle timeouts of both peers.
+// spec: 2.4.5 idle timeout of a connection
+#[derive(Debug)]
+struct Idle {
+    /// The announced timeout. The real one is twice as long, as the specification advises.
+    timeout_ms: Option<u32>,
+    beat_interval_ms: Option<u32>,
+    silent_ms: u32,
+    since_beat_ms: u32,
+}
+
+impl Idle {
+    fn new(timeout_ms: Option<u32>) -> Self {
+        Self { timeout_ms, beat_interval_ms: None, silent_ms: 0, since_beat_ms: 0 }
+    }
+
+    fn set_peer_timeout(&mut self, timeout_ms: Option<u32>) {
+        self.beat_interval_ms = timeout_ms.filter(|ms| *ms > 0).map(|ms| ms / BEATS_PER_TIMEOUT);
+    }
+
+    fn interval_ms(&self) -> Option<u32> {
+        let shortest = self.timeout_ms.into_iter().chain(self.beat_interval_ms).min()?;
+        Some((shortest / 2).max(TICK_INTERVAL_MS_MIN))
+    }
+
+    fn tick(&mut self, elapsed_ms: u32, has_heard: bool, out: &mut BytesMut) -> Result<(), Error> {
+        self.silent_ms = if has_heard { 0 } else { self.silent_ms.saturating_add(elapsed_ms) };
+        if self.timeout_ms.is_some_and(|ms| self.silent_ms >= ms.saturating_mul(2)) {
+            return Err(Error::Silent(self.silent_ms));
+        }
+        self.since_beat_ms = self.since_beat_ms.saturating_add(elapsed_ms);
+        if self.beat_interval_ms.is_some_and(|ms| self.since_beat_ms >= ms) && out.is_empty() {
+            self.since_beat_ms = 0;
+            put_heartbeat(out);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

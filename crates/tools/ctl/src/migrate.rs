@@ -13,13 +13,14 @@ mod sections;
 mod sink;
 mod source;
 mod stream;
-mod uri_parser;
 
 use crate::output::print_line;
 use crate::progress;
 use crate::target::{LocalHost, Target};
 use anyhow::{Context as _, bail};
-use clap::Args;
+use clap::builder::TypedValueParser;
+use clap::error::ErrorKind;
+use clap::{Arg, Args, Command, Error};
 use connection::{Endpoint, Message};
 use interrupt::Interrupt;
 use leveret_api::{Definitions, ExchangeDefinition, Overview, Queue, read, read_list};
@@ -30,6 +31,7 @@ use sections::SectionCheck;
 use serde_json::Value;
 use sink::{BATCH_BYTES, Sink};
 use source::{Next, Source};
+use std::ffi::OsStr;
 use std::process::ExitCode;
 
 /// Move definitions and messages from a running RabbitMQ, LavinMQ or leveret.
@@ -46,7 +48,7 @@ pub struct MigrateArgs {
     from: String,
     /// AMQP URI of the old broker (amqp or amqps), needed to move messages [default: import
     /// definitions only].
-    #[arg(long, value_name = "URI", value_parser = uri_parser::UriParser)]
+    #[arg(long, value_name = "URI", value_parser = UriParser)]
     amqp: Option<Uri>,
     #[command(flatten)]
     target: Target,
@@ -341,6 +343,20 @@ fn limit(queue: &Queue, key: &str) -> Option<u64> {
     values.into_iter().flatten().filter_map(Value::as_u64).min()
 }
 
+/// Parses the `--amqp` argument. clap's own error would repeat the value with its password.
+#[derive(Clone)]
+struct UriParser;
+
+impl TypedValueParser for UriParser {
+    type Value = Uri;
+
+    fn parse_ref(&self, command: &Command, _: Option<&Arg>, value: &OsStr) -> Result<Uri, Error> {
+        value.to_string_lossy().parse().map_err(|error| {
+            Error::raw(ErrorKind::ValueValidation, format!("--amqp: {error}\n")).with_cmd(command)
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -361,5 +377,13 @@ mod tests {
             .iter()
             .map(|x| x["name"].as_str().unwrap());
         assert_eq!(names.collect::<Vec<_>>(), ["outer", "known", "inner"]);
+    }
+
+    #[test]
+    fn error_does_not_show_the_password() {
+        let uri = OsStr::new("amqp://anna:hunter2@old:port");
+        let error = UriParser.parse_ref(&Command::new("migrate"), None, uri).unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains("invalid AMQP URI") && !text.contains("hunter2"), "{text}");
     }
 }

@@ -26,7 +26,6 @@ mod relay;
 mod report;
 mod round_trip;
 mod scan;
-mod schedule;
 mod session;
 mod shared;
 mod stream;

@@ -11,11 +11,9 @@
 //!
 //! This module records changes and sends nothing. A standalone broker has no registry.
 
-mod backlog;
 mod claims;
 mod deferred;
 mod incoming;
-mod index;
 mod key;
 mod legacy;
 mod reconcile;
@@ -38,7 +36,6 @@ use leveret_engine::{
     Timestamp, Topology, TopologyCommand,
 };
 
-use self::backlog::Backlog;
 use self::key::Key;
 use self::reconcile::is_installed;
 use self::set::EntrySet;
@@ -502,6 +499,60 @@ fn ends_bindings(command: Option<&Command>, removed: &Exchange) -> bool {
         // A committed exchange has taken the name.
         Some(Command::DeclareExchange(declare)) => declare.name == removed.name,
         _ => false,
+    }
+}
+
+/// The keys that are reconciled in steps, because there can be any number of them.
+#[derive(Default)]
+struct Backlog {
+    /// The processes whose liveness has changed, each with the last of its queues that has been
+    /// reconciled since.
+    homes: BTreeMap<Incarnation, Option<Tag>>,
+    /// The exchanges whose auto-delete waits for the end of a merge.
+    postponed: BTreeSet<Key>,
+}
+
+impl Backlog {
+    /// Schedules all queues of a process.
+    fn add_home(&mut self, process: Incarnation) {
+        self.homes.insert(process, None);
+    }
+
+    /// Schedules a key for the time after the current merge.
+    fn postpone(&mut self, key: Key) {
+        self.postponed.insert(key);
+    }
+
+    /// Returns whether some queues of a process have not been reconciled yet.
+    fn has_home(&self, process: Incarnation) -> bool {
+        self.homes.contains_key(&process)
+    }
+
+    /// Returns whether [`Self::touch_some`] has work.
+    fn has_work(&self, set: &EntrySet) -> bool {
+        !self.homes.is_empty() || !self.postponed.is_empty() && !set.is_merging()
+    }
+
+    /// Marks up to `budget` keys as dirty.
+    fn touch_some(&mut self, set: &mut EntrySet, budget: &mut usize) {
+        self.homes.retain(|process, after| {
+            while let Some(queue) = set.next_queue_of(*process, *after) {
+                if *budget == 0 {
+                    return true;
+                }
+                let key = Key::of(&queue.item);
+                (*after, *budget) = (Some(queue.tag), *budget - 1);
+                set.dirty.insert(key);
+            }
+            false
+        });
+        while *budget > 0
+            && !set.is_merging()
+            && let Some(key) = self.postponed.pop_first()
+        {
+            *budget -= 1;
+            set.dirty.insert(key);
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 //! As in RabbitMQ, an audience with incomplete settings is left out with a warning, and the page
 //! falls back to passwords if none remains. AMQP clients do not depend on the page.
 
-mod aliases;
 mod client;
 
 use super::audience::Audience;

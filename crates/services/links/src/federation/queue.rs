@@ -6,11 +6,12 @@
 // rabbitmq: federated queues
 
 mod headers;
-mod lease;
 mod source;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,13 +20,14 @@ use leveret_codec::{Table, Value};
 use leveret_model::parameter::ParameterValue;
 use leveret_model::view::BoxFuture;
 use leveret_model::{QueueId, QueueKind, QueueMeta};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use self::headers::VisitRecorder;
-use self::lease::Lease;
 use self::source::{Found, Lifetime, UpstreamQueue};
 use super::{Selected, Upstream, warn_of_delivery_limit};
-use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
-use crate::transfer::{self, AckMode, Downstream, Extras, Progress, Redial as _, Transfer};
+use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, Request};
+use crate::transfer::{self, AckMode, Caller, Downstream, Extras, Progress, Redial as _, Transfer};
 use crate::{Ending, Link, LinkContext, LinkError, log};
 
 /// The `x-priority` of the link's consumer.
@@ -41,6 +43,13 @@ const AUTO_DELETE_WARNING: &str = "the upstream queue is auto-delete, so its bro
 const EXPIRES_WARNING: &str = "if the upstream queue is a quorum queue, its broker may apply its \
     x-expires while the link is idle, and its delivery limit to the link; remove x-expires, and \
     give it a dead-letter exchange";
+
+/// The shortest time between two renewals.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The longest time between two renewals. It also applies if no expiry is known, because a policy
+/// can set one at any time, and RabbitMQ does not reveal policies.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// The properties of a federated queue that its links depend on. A link must be replaced when they
 /// change.
@@ -261,4 +270,46 @@ fn prefetch(configured: u16, room_messages: Option<u64>) -> u16 {
     let Some(room) = room_messages else { return configured };
     let room = u16::try_from(room).unwrap_or(u16::MAX).max(1);
     if configured == 0 { room } else { configured.min(room) }
+}
+
+/// Keeps an upstream queue from expiring while its link is no consumer.
+struct Lease {
+    /// The declare that restarts the timer.
+    renewal: Request,
+    expires_ms: Option<u64>,
+    /// The demand of a federated queue that expires too. An empty upstream queue is then left alone
+    /// until that changes, or two queues that federate each other would never expire.
+    demand: Option<watch::Receiver<bool>>,
+}
+
+impl Lease {
+    /// Renews the queue three times in each period of expiry, until it is dropped.
+    async fn keep(mut self, upstream: Caller) -> Infallible {
+        let mut interval = self.interval();
+        loop {
+            sleep(interval).await;
+            if let Some(demand) = &mut self.demand {
+                demand.mark_unchanged();
+            }
+            // The link declares a missing queue again when it next consumes.
+            let Ok((queue, description)) = upstream.send(vec![self.renewal.clone()]).await else {
+                interval = (interval * 2).min(RENEWAL_INTERVAL_MAX);
+                continue;
+            };
+            self.expires_ms = description.expires_ms.or(self.expires_ms);
+            interval = self.interval();
+            if let (0, Some(demand)) = (queue.n_messages, &mut self.demand) {
+                if demand.changed().await.is_err() {
+                    return pending().await;
+                }
+                interval = RENEWAL_INTERVAL_MIN;
+            }
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        let third =
+            |ms| Duration::from_millis(ms / 3).clamp(RENEWAL_INTERVAL_MIN, RENEWAL_INTERVAL_MAX);
+        self.expires_ms.map_or(RENEWAL_INTERVAL_MAX, third)
+    }
 }

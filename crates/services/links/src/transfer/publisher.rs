@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Transfer;
-use super::surplus::Surplus;
 use super::window::{Outcome, Window};
 use crate::LinkError;
 use crate::amqp::{Connection, Event, Request, violation};
@@ -221,5 +220,42 @@ impl Publisher {
     /// Returns whether the buffered frames end inside a message.
     pub(super) fn is_inside_message(&self) -> bool {
         self.body_offset.is_some()
+    }
+}
+
+/// Limits the bytes that a transfer publishes ahead of the demand. A prefetch count cannot do that,
+/// and a queue at its byte limit would drop messages.
+///
+/// It counts the bytes published since the destination last had demand and nothing was in flight.
+struct Surplus {
+    bytes: u64,
+    bytes_max: u64,
+    is_full: bool,
+}
+
+impl Surplus {
+    fn new(bytes_max: Option<u64>) -> Self {
+        Self { bytes: 0, bytes_max: bytes_max.unwrap_or(u64::MAX), is_full: false }
+    }
+
+    /// Counts a message, unless it does not fit. The first one always fits, because it goes
+    /// straight to a consumer.
+    fn admit(&mut self, message_bytes: usize) -> bool {
+        let bytes = self.bytes.saturating_add(message_bytes as u64);
+        self.is_full = self.bytes > 0 && bytes > self.bytes_max;
+        if !self.is_full {
+            self.bytes = bytes;
+        }
+        !self.is_full
+    }
+
+    /// Records that consumers have taken all published messages.
+    fn clear(&mut self) {
+        (self.bytes, self.is_full) = (0, false);
+    }
+
+    /// Returns whether a message waits for [`Self::clear`].
+    fn is_full(&self) -> bool {
+        self.is_full
     }
 }

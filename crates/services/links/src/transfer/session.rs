@@ -1,6 +1,7 @@
 //! The loop of a transfer. Each round reads once from each broker, then publishes, acknowledges and
 //! reports for the whole batch.
 
+use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -12,13 +13,12 @@ use tokio::time::{Sleep, sleep};
 
 use super::calls::Responder;
 use super::consumer::Consumer;
-use super::gate::Gate;
 use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::room::{Announced, Room};
 use super::window::{Tally, Window};
-use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
+use super::{AckMode, Calls, Extras, Limit, Progress, Rewrite, Transfer, Unroutable};
 use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request};
 use crate::error::printable;
 use crate::limits::body_bytes_max;
@@ -624,4 +624,54 @@ async fn changed<T>(watched: &mut Option<watch::Receiver<T>>) {
         return;
     }
     pending().await
+}
+
+/// Withholds the acks of a stream until the position after them is stored. The stream then delivers
+/// at most the prefetch count beyond that position, which bounds the duplicates after a crash.
+struct Gate {
+    /// The withheld delivery tags, each with the revision of the progress that covers it.
+    held: VecDeque<(u64, u64)>,
+    last_acked: u64,
+    /// The number of withheld acks at which the progress is stored without delay.
+    n_urgent: u64,
+}
+
+impl Gate {
+    /// `prefetch` is the consumer's count, of which 0 is the largest.
+    fn new(prefetch: u16) -> Self {
+        let n_urgent = u64::from(if prefetch == 0 { u16::MAX } else { prefetch }) / 2;
+        Self { held: VecDeque::new(), last_acked: 0, n_urgent }
+    }
+
+    /// Withholds the ack of all deliveries up to `tag`, which `progress` already reflects.
+    fn hold(&mut self, tag: u64, progress: &Progress) {
+        self.held.push_back((tag, progress.revision()));
+        if tag - self.last_acked >= self.n_urgent {
+            progress.hurry();
+        }
+    }
+
+    /// Returns the tag up to which the stored revision newly covers the deliveries.
+    fn release(&mut self, stored: u64) -> Option<u64> {
+        let n_covered = self.held.partition_point(|(_, revision)| *revision <= stored);
+        (self.last_acked, _) = self.held.drain(..n_covered).next_back()?;
+        Some(self.last_acked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ack_waits_for_the_revision_that_covers_it() {
+        let (mut gate, progress) = (Gate::new(100), Progress::default());
+        for tag in [10, 20, 30] {
+            progress.set_stream_offset(tag, None);
+            gate.hold(tag.cast_unsigned(), &progress);
+        }
+        for (stored, tag) in [(0, None), (2, Some(20)), (2, None), (3, Some(30))] {
+            assert_eq!(gate.release(stored), tag);
+        }
+    }
 }

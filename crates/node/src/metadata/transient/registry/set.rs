@@ -7,11 +7,13 @@
 //! A peer's set is merged in steps, and the version vector advances only with the last one. Until
 //! then the set matches no version vector, so it merges nothing else and gives no snapshot.
 
+use std::collections::hash_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use leveret_cluster::ids::Incarnation;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::routing::{
@@ -21,11 +23,13 @@ use leveret_cluster::wire::transfer::{Fetch, Page};
 
 use super::deferred::{DeferredBatches, n_entries};
 use super::incoming::IncomingSet;
-use super::index::Index;
 use super::key::Key;
 use super::queue_id;
 use super::snapshot::Snapshot;
 use crate::state::{boot_of, count_entries};
+
+/// The capacity up to which an index never shrinks.
+const KEPT_CAPACITY: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct EntrySet {
@@ -365,5 +369,56 @@ impl EntrySet {
             Item::Exchange { .. } => self.dirty.extend([key]),
         }
         true
+    }
+}
+
+/// A hash index of the set's entries. Most keys have one entry, which then needs no allocation.
+/// The keys cannot be listed, because their order is random.
+#[derive(Default)]
+struct Index(HashMap<Key, Entries>);
+
+enum Entries {
+    One(Arc<Entry>),
+    Many(BTreeMap<Tag, Arc<Entry>>),
+}
+
+impl Index {
+    /// The entries of a key, in the order of their tags.
+    fn get(&self, key: &Key) -> impl Iterator<Item = &Entry> + use<'_> {
+        let (one, many) = match self.0.get(key) {
+            None => (None, None),
+            Some(Entries::One(entry)) => (Some(entry), None),
+            Some(Entries::Many(entries)) => (None, Some(entries.values())),
+        };
+        one.into_iter().chain(many.into_iter().flatten()).map(Arc::as_ref)
+    }
+
+    fn insert(&mut self, key: Key, entry: &Arc<Entry>) {
+        let tagged = |entry: &Arc<Entry>| (entry.tag, Arc::clone(entry));
+        match self.0.entry(key) {
+            Slot::Vacant(slot) => _ = slot.insert(Entries::One(Arc::clone(entry))),
+            Slot::Occupied(mut slot) => match slot.get_mut() {
+                Entries::Many(entries) => _ = entries.insert(entry.tag, Arc::clone(entry)),
+                Entries::One(first) => {
+                    let both = [tagged(first), tagged(entry)];
+                    slot.insert(Entries::Many(both.into()));
+                }
+            },
+        }
+    }
+
+    fn remove(&mut self, key: &Key, tag: Tag) {
+        let (was_there, is_empty) = match self.0.get_mut(key) {
+            None => (false, false),
+            Some(Entries::One(entry)) => (entry.tag == tag, true),
+            Some(Entries::Many(entries)) => (entries.remove(&tag).is_some(), entries.is_empty()),
+        };
+        assert!(was_there, "the index lacks {tag:?}");
+        if is_empty {
+            self.0.remove(key);
+            if self.0.capacity() > KEPT_CAPACITY.max(8 * self.0.len()) {
+                self.0.shrink_to(2 * self.0.len());
+            }
+        }
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Anonymous users cause these requests, so discovery is cached and token requests are limited.
 
-use super::aliases::Aliases;
 use crate::Clock;
 use leveret_api::sign_on::{Params, Pending, Provider, ProviderError};
 use leveret_client::http::address::Address;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, Semaphore};
 use tracing::{info, warn};
-use url::{Url, form_urlencoded};
+use url::{Position, Url, form_urlencoded};
 
 /// The time for which a discovery is reused, in milliseconds.
 const DISCOVERY_REUSE_MS: u64 = 300_000;
@@ -339,4 +338,43 @@ fn pairs(params: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)
 
 fn encode(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+/// Translates between the names under which browsers and the broker know one identity provider.
+/// It holds the beginnings of the provider's URLs, without a final slash.
+struct Aliases {
+    public: String,
+    internal: String,
+}
+
+impl Aliases {
+    /// Derives them from two URLs of the same document.
+    fn of(public: &Url, internal: &Url) -> Self {
+        let (mut public_path, mut internal_path) = (public.path(), internal.path());
+        while let (Some((public_rest, last)), Some((internal_rest, internal_last))) =
+            (public_path.rsplit_once('/'), internal_path.rsplit_once('/'))
+            && last == internal_last
+        {
+            public_path = public_rest;
+            internal_path = internal_rest;
+        }
+        let base = |url: &Url, path| {
+            format!("{}://{}{path}", url.scheme(), &url[Position::BeforeHost..Position::AfterPort])
+        };
+        Self { public: base(public, public_path), internal: base(internal, internal_path) }
+    }
+
+    /// Gives each endpoint of a discovery document the name that its caller can reach.
+    fn apply(&self, document: &mut Value) {
+        for (name, from, to) in [
+            ("authorization_endpoint", &self.internal, &self.public),
+            ("end_session_endpoint", &self.internal, &self.public),
+            ("token_endpoint", &self.public, &self.internal),
+        ] {
+            let rest = document[name].as_str().and_then(|url| url.strip_prefix(from));
+            if let Some(rest) = rest.filter(|rest| rest.starts_with('/')) {
+                document[name] = format!("{to}{rest}").into();
+            }
+        }
+    }
 }

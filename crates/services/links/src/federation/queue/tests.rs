@@ -187,7 +187,7 @@ async fn consumer_of_an_auto_delete_queue_stays_and_uses_acks() {
     let mut bench = Bench::new(auto_delete, &[("ack-mode", "no-ack".into())]).await;
     assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume()]);
     bench.demand(false).await;
-    sleep(lease::INTERVAL_MAX / 2).await;
+    sleep(RENEWAL_INTERVAL_MAX / 2).await;
     assert_eq!(bench.up.quiet().await, []);
 }
 
@@ -208,7 +208,7 @@ async fn messages_beyond_the_byte_limit_wait_in_the_link_for_demand() {
     assert_eq!(bench.deliver(5, &[0; 1000]).await, 2);
     bench.demand(false).await;
     bench.down.confirm(2, true);
-    sleep(lease::INTERVAL_MAX / 2).await;
+    sleep(RENEWAL_INTERVAL_MAX / 2).await;
     assert_eq!(
         (bench.up.quiet().await, bench.down.quiet().await),
         (vec![Seen::Cancel, ack(2)], vec![])

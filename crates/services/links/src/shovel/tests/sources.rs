@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::amqp::DATA_CHANNEL;
-use crate::shovel::rebind::REBIND_INTERVAL;
+use crate::shovel::REBIND_INTERVAL;
 
 const NO_PROPERTIES: &[u8] = &[0, 0];
 
