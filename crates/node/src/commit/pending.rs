@@ -47,7 +47,7 @@ struct PendingCheckpoint {
 }
 
 /// The decision on a pending checkpoint.
-enum Verdict {
+enum CheckpointAction {
     /// Write it with this header, and retire the ops up to this index.
     Write(Vec<u8>, OpIndex),
     Wait,
@@ -61,41 +61,44 @@ fn release(
     batch: &mut Batch,
     written: &mut Vec<WrittenCheckpoint>,
 ) -> Option<PendingCheckpoint> {
-    match held.verdict(owner) {
-        Verdict::Write(state, retires) => {
+    match held.action(owner) {
+        CheckpointAction::Write(state, retires) => {
             let PendingCheckpoint { cell, mut checkpoint, bodies, generation, .. } = held;
             checkpoint.retires = retires;
             let slot = cell.journal.slot()?;
             written.push(put_checkpoint(batch, slot, &cell, state, checkpoint, bodies, generation));
             None
         }
-        Verdict::Wait => Some(held),
-        Verdict::Forget => None,
+        CheckpointAction::Wait => Some(held),
+        CheckpointAction::Forget => None,
     }
 }
 
 impl PendingCheckpoint {
-    fn verdict(&self, owner: &PendingCheckpoints) -> Verdict {
+    fn action(&self, owner: &PendingCheckpoints) -> CheckpointAction {
         let Self { cell, checkpoint, last, generation, group, positions, .. } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || !cell.journal.is_current(*generation, Scope::Queue) {
-            return Verdict::Forget;
+            return CheckpointAction::Forget;
         }
         if group.is_some_and(|group| group > owner.state.journal().next_group()) {
-            return Verdict::Wait;
+            return CheckpointAction::Wait;
         }
         if let Some(positions) = positions {
-            return Verdict::Write(head_with(cell.id, positions), checkpoint.retires);
+            return CheckpointAction::Write(head_with(cell.id, positions), checkpoint.retires);
         }
         let guard = cell.replica.lock();
         // A queue loses its log only when the replica is discarded, which renews the generation.
-        let Some(driver) = guard.as_ref() else { return Verdict::Forget };
+        let Some(driver) = guard.as_ref() else { return CheckpointAction::Forget };
         if driver.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
-            return Verdict::Wait;
+            return CheckpointAction::Wait;
         }
-        let Some(head) = driver.head(checkpoint.retires) else { return Verdict::Wait };
+        let Some(head) = driver.head(checkpoint.retires) else { return CheckpointAction::Wait };
         // Never retire beyond the checkpoint's ops or the log's base; recovery needs later records.
-        Verdict::Write(replica_head(cell.id, &head), checkpoint.retires.min(head.base.index))
+        CheckpointAction::Write(
+            replica_head(cell.id, &head),
+            checkpoint.retires.min(head.base.index),
+        )
     }
 }
 

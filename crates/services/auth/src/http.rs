@@ -73,7 +73,7 @@ enum Question {
 
 /// A valid response.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum AccessDecision {
     /// `allow`, with the tags.
     Allow(Vec<Arc<str>>),
     /// `deny`, with the reason.
@@ -219,8 +219,8 @@ impl Service {
         };
         let outcome = tokio::time::timeout(self.timeout, request).await;
         match outcome.unwrap_or_else(|_| Err("timed out (auth.http.request_timeout)".to_owned())) {
-            Ok(Verdict::Allow(tags)) => Ok(Some(tags)),
-            Ok(Verdict::Deny(reason)) => {
+            Ok(AccessDecision::Allow(tags)) => Ok(Some(tags)),
+            Ok(AccessDecision::Deny(reason)) => {
                 if !reason.is_empty() {
                     info!(%url, user, reason, "the HTTP authentication backend denied access");
                 }
@@ -249,38 +249,38 @@ impl Service {
     }
 }
 
-/// Returns the verdict of a response, or the reason why it counts as an outage. An outage leaves
+/// Returns the decision of a response, or the reason why it counts as an outage. An outage leaves
 /// earlier grants in place, so every response that turns down a permission must be a denial.
-fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
+fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<AccessDecision, String> {
     let is_permission = question == Question::Permission;
     match (status.as_u16(), parse(body)) {
-        (200 | 201, Some(Verdict::Allow(_)) | None) if body.len() > RESPONSE_BYTES_MAX => {
+        (200 | 201, Some(AccessDecision::Allow(_)) | None) if body.len() > RESPONSE_BYTES_MAX => {
             Err(HttpError::TooLarge(RESPONSE_BYTES_MAX).to_string())
         }
-        (200 | 201, Some(Verdict::Allow(words))) if is_permission && !words.is_empty() => {
-            Ok(Verdict::Deny("only a login's `allow` may be followed by text".to_owned()))
+        (200 | 201, Some(AccessDecision::Allow(words))) if is_permission && !words.is_empty() => {
+            Ok(AccessDecision::Deny("only a login's `allow` may be followed by text".to_owned()))
         }
-        (200 | 201, Some(verdict)) => Ok(verdict),
+        (200 | 201, Some(decision)) => Ok(decision),
         (200 | 201, None) => Err("the response is neither allow nor deny".to_owned()),
-        (400..500, Some(denial @ Verdict::Deny(_))) if is_permission => Ok(denial),
-        (403, _) if is_permission => Ok(Verdict::Deny(format!("status {status}"))),
+        (400..500, Some(denial @ AccessDecision::Deny(_))) if is_permission => Ok(denial),
+        (403, _) if is_permission => Ok(AccessDecision::Deny(format!("status {status}"))),
         _ => Err(format!("status {status}")),
     }
 }
 
 /// Parses `allow TAG...` or `deny REASON`, ignoring case and a byte order mark. A reason may be in
 /// any encoding.
-fn parse(body: &[u8]) -> Option<Verdict> {
+fn parse(body: &[u8]) -> Option<AccessDecision> {
     let text = String::from_utf8_lossy(body);
     let is_utf8 = matches!(text, Cow::Borrowed(_));
     let body = text.trim_start_matches('\u{feff}').trim();
     let (word, rest) = body.split_once(char::is_whitespace).unwrap_or((body, ""));
     if is_utf8 && word.eq_ignore_ascii_case("allow") {
-        return Some(Verdict::Allow(
+        return Some(AccessDecision::Allow(
             rest.to_lowercase().split_whitespace().map(Arc::from).collect(),
         ));
     }
-    word.eq_ignore_ascii_case("deny").then(|| Verdict::Deny(rest.to_owned()))
+    word.eq_ignore_ascii_case("deny").then(|| AccessDecision::Deny(rest.to_owned()))
 }
 
 #[cfg(test)]
@@ -290,9 +290,9 @@ mod tests {
     #[test]
     fn only_allow_and_deny_are_verdicts() {
         let tags = vec!["administrator".into(), "x".into()];
-        assert_eq!(parse(b"Allow  Administrator x\r\n"), Some(Verdict::Allow(tags)));
-        assert_eq!(parse(b"deny Not today"), Some(Verdict::Deny("Not today".to_owned())));
-        assert!(matches!(parse(b"deny gesperrt f\xfcr Sie"), Some(Verdict::Deny(_))));
+        assert_eq!(parse(b"Allow  Administrator x\r\n"), Some(AccessDecision::Allow(tags)));
+        assert_eq!(parse(b"deny Not today"), Some(AccessDecision::Deny("Not today".to_owned())));
+        assert!(matches!(parse(b"deny gesperrt f\xfcr Sie"), Some(AccessDecision::Deny(_))));
         for body in [&b""[..], b"allowance", b"<html>allow", b"allow \xff"] {
             assert_eq!(parse(body), None);
         }
@@ -315,8 +315,12 @@ mod tests {
             (503, "deny", None),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            let verdict = judge(Question::Permission, status, body.as_bytes()).ok();
-            assert_eq!(verdict.map(|it| matches!(it, Verdict::Allow(_))), allowed, "{body}");
+            let decision = judge(Question::Permission, status, body.as_bytes()).ok();
+            assert_eq!(
+                decision.map(|it| matches!(it, AccessDecision::Allow(_))),
+                allowed,
+                "{body}"
+            );
         }
     }
 }

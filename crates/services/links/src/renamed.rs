@@ -1,7 +1,9 @@
-//! The released [`Links`] of a [`Supervisor`], which calls the inherent methods of the same names.
+//! Released forms that the product does not use: [`Links`], and the names of renamed items.
 
 use crate::supervisor::Supervisor;
 use leveret_model::view::{LinkCounts, LinkId, LinkView, Links};
+
+pub use crate::transfer::rewrite::MessageAction as Verdict;
 
 impl Links for Supervisor {
     fn list(&self) -> Vec<LinkView> {

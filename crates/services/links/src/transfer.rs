@@ -13,7 +13,7 @@ mod intake;
 mod outage;
 mod progress;
 mod publisher;
-mod rewrite;
+pub(crate) mod rewrite;
 mod room;
 mod session;
 pub(crate) mod stream;
@@ -25,10 +25,13 @@ use std::time::Duration;
 use leveret_codec::{Table, Value};
 use tokio::sync::watch;
 
+pub use crate::renamed::Verdict;
 pub use calls::{Caller, Calls, calls};
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
-pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
+#[doc(hidden)]
+pub use rewrite::MessageAction;
+pub use rewrite::{Delivery, Outgoing, Rewrite};
 pub(crate) use unroutable::Unroutable;
 pub use window::WINDOW_BYTES_MAX;
 

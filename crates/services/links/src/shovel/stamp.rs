@@ -14,7 +14,7 @@ use super::definition::{Definition, expected, number, short_text};
 use crate::amqp::{Forwarder, table_of};
 use crate::endpoint::Endpoint;
 use crate::error::printable;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
+use crate::transfer::{Delivery, MessageAction, Outgoing, Rewrite};
 use crate::{Host, LinkContext, LinkError};
 
 const HOPS: &[u8] = b"x-shovelled";
@@ -138,7 +138,7 @@ impl Rewrite for Stamp<'_> {
         &mut self,
         delivery: &Delivery<'_>,
         out: &mut Outgoing,
-    ) -> Result<Verdict, LinkError> {
+    ) -> Result<MessageAction, LinkError> {
         let (exchange, key) = self.address;
         out.set_address(
             exchange.map_or(delivery.exchange, str::as_bytes),
@@ -146,7 +146,7 @@ impl Rewrite for Stamp<'_> {
         );
         let adds_headers = self.hop.is_some() || self.clock.is_some();
         if !adds_headers && self.overrides.is_none() {
-            return Ok(Verdict::Forward);
+            return Ok(MessageAction::Forward);
         }
         let mut properties = overlay(self.overrides.unwrap_or_default(), delivery.edit()?);
         if adds_headers {
@@ -154,7 +154,7 @@ impl Rewrite for Stamp<'_> {
             properties.headers = Some(&self.headers);
         }
         out.set_properties(&properties)?;
-        Ok(Verdict::Forward)
+        Ok(MessageAction::Forward)
     }
 }
 

@@ -15,7 +15,7 @@ use leveret_model::link::Landmark;
 use super::room::Announced;
 use super::stream::digest;
 use super::window::Window;
-use super::{Delivery, Outgoing, Rewrite, Verdict};
+use super::{Delivery, MessageAction, Outgoing, Rewrite};
 use crate::LinkError;
 use crate::amqp::{Connection, Envelope, STREAM_OFFSET, violation};
 use crate::limits::{MESSAGE_BYTES_MAX, WINDOW_MESSAGES_MAX};
@@ -250,7 +250,7 @@ impl<'a> Intake<'a> {
         if window.n_received() >= self.quota {
             return Ok(Fate::Left);
         }
-        if self.hook.rewrite(&delivery, &mut self.outgoing)? == Verdict::Skip {
+        if self.hook.rewrite(&delivery, &mut self.outgoing)? == MessageAction::Skip {
             return Ok(Fate::Skipped);
         }
         let [address, properties] = self.outgoing.or(&self.address, properties);
@@ -283,7 +283,8 @@ mod tests {
 
     #[test]
     fn body_beyond_the_memory_of_the_node_is_refused_at_its_announced_size() {
-        let mut hook = |_: &Delivery<'_>, _: &mut Outgoing| Ok::<_, LinkError>(Verdict::Forward);
+        let mut hook =
+            |_: &Delivery<'_>, _: &mut Outgoing| Ok::<_, LinkError>(MessageAction::Forward);
         let mut intake = Intake::new(&mut hook, 4096, 100, u64::MAX, false);
         intake.expected = Expected::Header;
         intake.address = vec![0, 0];

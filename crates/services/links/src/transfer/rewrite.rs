@@ -14,25 +14,25 @@ pub trait Rewrite: Send {
         &mut self,
         delivery: &Delivery<'_>,
         out: &mut Outgoing,
-    ) -> Result<Verdict, LinkError>;
+    ) -> Result<MessageAction, LinkError>;
 }
 
 impl<F> Rewrite for F
 where
-    F: FnMut(&Delivery<'_>, &mut Outgoing) -> Result<Verdict, LinkError> + Send,
+    F: FnMut(&Delivery<'_>, &mut Outgoing) -> Result<MessageAction, LinkError> + Send,
 {
     fn rewrite(
         &mut self,
         delivery: &Delivery<'_>,
         out: &mut Outgoing,
-    ) -> Result<Verdict, LinkError> {
+    ) -> Result<MessageAction, LinkError> {
         self(delivery, out)
     }
 }
 
 /// The fate of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum MessageAction {
     /// It is published at the destination.
     Forward,
     /// It is acknowledged without being published.

@@ -35,7 +35,11 @@ impl Rig {
             let source = Connection::open(&*cx.host, &local, "source", "test").await?;
             let destination = Connection::open(&*cx.host, &local, "destination", "test").await?;
             let mut hook = |delivery: &Delivery<'_>, _: &mut Outgoing| {
-                Ok(if delivery.routing_key == b"skip" { Verdict::Skip } else { Verdict::Forward })
+                Ok(if delivery.routing_key == b"skip" {
+                    MessageAction::Skip
+                } else {
+                    MessageAction::Forward
+                })
             };
             transfer.run(&cx, source, destination, &mut hook).await
         });

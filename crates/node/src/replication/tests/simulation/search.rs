@@ -28,7 +28,7 @@ pub(super) struct Report {
 }
 
 /// The result of a case after the known faults are taken out of it.
-struct Verdict {
+struct CaseResult {
     /// The case of the last run.
     case: Case,
     report: Report,
@@ -49,7 +49,7 @@ pub(super) struct Tally {
 /// Runs cases. It announces each new violation, and shrinks the first case of each kind.
 pub(super) fn find_faults(cases: impl Iterator<Item = Case>) -> Tally {
     let mut tally = Tally::default();
-    for Verdict { case, report, known } in cases.map(judge) {
+    for CaseResult { case, report, known } in cases.map(judge) {
         if let Some(violation) = &report.violation {
             announce(&format!("seed {}: {violation}", case.seed));
             let wanted = signature(violation);
@@ -72,8 +72,8 @@ pub(super) fn find_state(state: &str, cases: impl Iterator<Item = Case>) {
     let all = all_states();
     assert!(all.iter().any(|it| it == state), "`{state}` is none of the states {all:?}");
     let reaches = |report: &Report| report.violation.is_none() && report.reached.contains(state);
-    if let Some(verdict) = cases.map(judge).find(|verdict| reaches(&verdict.report)) {
-        announce(&format!("{state} is reached by {}", shrink(&verdict.case, reaches)));
+    if let Some(result) = cases.map(judge).find(|result| reaches(&result.report)) {
+        announce(&format!("{state} is reached by {}", shrink(&result.case, reaches)));
     }
 }
 
@@ -119,13 +119,13 @@ pub(super) fn simulate_with(case: &Case, plan: Plan, believed: &Plan, traces: bo
 }
 
 /// Runs a case until it passes, or fails in a way that no known fault explains.
-fn judge(mut case: Case) -> Verdict {
+fn judge(mut case: Case) -> CaseResult {
     let mut known = Vec::new();
     loop {
         let report = simulate(&case, false);
         let mut options = Plan::of(&case).options;
         let Some(fault) = KNOWN_FAULTS.iter().find(|it| it.explains(&report, &options)) else {
-            return Verdict { case, report, known };
+            return CaseResult { case, report, known };
         };
         known.push(fault.fault);
         options.retain(|option| !fault.needs.contains(&option.as_str()));

@@ -8,7 +8,7 @@ use leveret_model::exchange::federation::HopLimit;
 use super::bindings::Hop;
 use crate::LinkError;
 use crate::federation::received_from;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
+use crate::transfer::{Delivery, MessageAction, Outgoing, Rewrite};
 
 /// The rewriting of one link.
 pub(super) struct Forward {
@@ -52,11 +52,11 @@ impl Rewrite for Forward {
         &mut self,
         delivery: &Delivery<'_>,
         out: &mut Outgoing,
-    ) -> Result<Verdict, LinkError> {
+    ) -> Result<MessageAction, LinkError> {
         let mut properties = delivery.edit()?;
         let headers = TableView::new(properties.headers.unwrap_or_default());
         if !self.limit.admits(Some(headers)) {
-            return Ok(Verdict::Skip);
+            return Ok(MessageAction::Skip);
         }
         self.write_headers(headers, delivery.redelivered);
         properties.headers = Some(&self.headers);
@@ -65,6 +65,6 @@ impl Rewrite for Forward {
         }
         out.set_address(self.hop.exchange.as_bytes(), delivery.routing_key);
         out.set_properties(&properties)?;
-        Ok(Verdict::Forward)
+        Ok(MessageAction::Forward)
     }
 }

@@ -9,7 +9,7 @@ use leveret_codec::{PropertiesWriter, TableView, TableWriter, ValueView};
 use crate::LinkError;
 use crate::amqp::copy_unrouted;
 use crate::federation::received_from;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
+use crate::transfer::{Delivery, MessageAction, Outgoing, Rewrite};
 
 const ORIGINAL_EXCHANGE: &str = "x-original-exchange";
 const ORIGINAL_ROUTING_KEY: &str = "x-original-routing-key";
@@ -73,7 +73,7 @@ impl Rewrite for VisitRecorder {
         &mut self,
         delivery: &Delivery<'_>,
         out: &mut Outgoing,
-    ) -> Result<Verdict, LinkError> {
+    ) -> Result<MessageAction, LinkError> {
         let original = delivery.edit()?;
         let mut headers = std::mem::take(&mut self.headers);
         headers.clear();
@@ -86,6 +86,6 @@ impl Rewrite for VisitRecorder {
             user_id,
             ..original
         })?;
-        Ok(Verdict::Forward)
+        Ok(MessageAction::Forward)
     }
 }
