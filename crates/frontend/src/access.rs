@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use leveret_model::{
-    BrokerError, Destination, Exchange, Permission, QueueKind, QueueMeta, Resource, ResourceName,
-    Topology, User, Vhost,
+    BrokerError, Exchange, Permission, QueueKind, QueueMeta, Resource, ResourceName, Topology,
+    User, Vhost,
 };
 
 use crate::client::ClientState;
-use crate::declarer::Binding;
 
 /// A view of the topology for one client's user and vhost.
 #[derive(Clone, Copy, Debug)]
@@ -81,19 +80,6 @@ impl<'a> Access<'a> {
         self.check_queue(Permission::Read, name)
             .or_else(|_| self.check_queue(Permission::Write, name))
             .or_else(|_| self.check_queue(Permission::Configure, name))
-    }
-
-    /// Checks that the user may see a binding, which needs the permissions that creating it needs.
-    ///
-    /// # Errors
-    /// Access is refused.
-    #[doc(hidden)]
-    pub fn check_binding_visible(&self, binding: &Binding) -> Result<(), BrokerError> {
-        match &binding.destination {
-            Destination::Queue(name) => self.check_queue(Permission::Write, name)?,
-            Destination::Exchange(name) => self.check_exchange(Permission::Write, name)?,
-        }
-        self.check_exchange(Permission::Read, &binding.source)
     }
 
     /// Checks the topic write permission for a routing key. Applies only to topic exchanges.

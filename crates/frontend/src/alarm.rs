@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use crate::info::ConnectionState;
+
 /// The effect of resource alarms on one connection.
 #[derive(Debug, Default)]
 pub enum AlarmState {
@@ -33,11 +35,11 @@ impl AlarmState {
     /// Returns the state that an open connection reports.
     #[inline]
     #[must_use]
-    pub fn connection_state(&self) -> crate::ConnectionState {
+    pub fn connection_state(&self) -> ConnectionState {
         match self {
-            Self::Clear => crate::ConnectionState::Running,
-            Self::Blocking(_) => crate::ConnectionState::Blocking,
-            Self::Blocked => crate::ConnectionState::Blocked,
+            Self::Clear => ConnectionState::Running,
+            Self::Blocking(_) => ConnectionState::Blocking,
+            Self::Blocked => ConnectionState::Blocked,
         }
     }
 

@@ -11,7 +11,8 @@ use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::ExchangeCounters;
 use leveret_model::format::QueueFormat;
-use leveret_model::queue::lookup::{Demand, Found, LookupError};
+use leveret_model::queue::lookup::{Demand, Found, Lookup, LookupError};
+use leveret_model::queue::tracking::{StreamCall, StreamError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
 use leveret_model::view::BoxFuture;
@@ -24,9 +25,9 @@ use leveret_model::{
 use crate::client::ClientState;
 use crate::error::ChannelException;
 use crate::info::{ConnectionInfo, FlowsInfo};
+use crate::interceptors::Interceptors;
+use crate::ledger::ObjectLedger;
 use crate::memory::MemoryBudget;
-use crate::objects::ObjectLedger;
-use crate::publisher::interceptors::Interceptors;
 use crate::renamed::ReleasedMethods;
 
 pub use call::{Answer, Call, Counts, Declared};
@@ -367,4 +368,23 @@ pub enum TapEvent<'a> {
         /// Whether the message was delivered before.
         redelivered: bool,
     },
+}
+
+/// Fails below the feature level of [`ask`].
+pub(crate) fn check_level(broker: &impl Broker) -> Result<(), BrokerError> {
+    if broker.supports_send_ids() {
+        return Ok(());
+    }
+    Err(BrokerError::Validation(StreamError::NeedsLevel3.to_string().into()))
+}
+
+/// Sends a request to a stream's leader. The result is one [`Event::Found`] with `ticket`.
+pub fn ask(
+    key: ChannelKey,
+    ticket: u64,
+    queue: QueueId,
+    call: StreamCall,
+    broker: &mut impl Broker,
+) {
+    broker.call(key, Call::Lookup { queue, ticket, lookup: Lookup::Stream(call) });
 }

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use leveret_model::auth::Decisions;
 use leveret_model::{
-    ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
+    ChannelKey, ConnectionId, ConsumerId, QueueId, Routed, SeqRange, Settle, Settlement, Timestamp,
+    User,
 };
 
 use crate::broker::{Answer, Broker, Call};
 use crate::config::Peer;
 use crate::deferred::Deferred;
 use crate::info::ConnectionCounters;
+use crate::interceptors::StampBuffers;
 use crate::limits::DECISIONS_CACHED_MS;
-use crate::publisher::interceptors::StampBuffers;
-use crate::publisher::message::Scratch;
 use crate::turn_budget::TurnBudget;
 
 /// The state that all channels of a connection share, whatever its protocol.
@@ -233,5 +233,24 @@ impl ClientState {
 
     pub(crate) fn put_scratch(&mut self, scratch: Box<Scratch>) {
         self.scratch = Some(scratch);
+    }
+}
+
+/// Buffers that a connection reuses for routing and rewriting. They carry no message data from one
+/// publish to the next.
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    pub(crate) routed: Routed,
+    pub(crate) properties: Vec<u8>,
+    pub(crate) headers: Vec<u8>,
+    pub(crate) address: Vec<u8>,
+}
+
+impl Scratch {
+    /// Creates empty buffers. `random` seeds the exchanges that route at random.
+    pub(crate) fn new(random: [u8; 16]) -> Self {
+        let seed = random.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        let (properties, headers, address) = (Vec::new(), Vec::new(), Vec::new());
+        Self { routed: Routed::new(seed), properties, headers, address }
     }
 }

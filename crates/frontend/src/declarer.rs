@@ -69,6 +69,20 @@ pub struct Binding {
     pub arguments: Table,
 }
 
+impl Binding {
+    /// Checks that the user may see it, which needs the permissions that creating it needs.
+    ///
+    /// # Errors
+    /// Access is refused.
+    pub fn check_visible(&self, access: Access<'_>) -> Result<(), BrokerError> {
+        match &self.destination {
+            Destination::Queue(name) => access.check_queue(Permission::Write, name)?,
+            Destination::Exchange(name) => access.check_exchange(Permission::Write, name)?,
+        }
+        access.check_exchange(Permission::Read, &self.source)
+    }
+}
+
 /// The result of a [`TopologyRequest`].
 #[derive(Clone, Debug, Default)]
 pub struct TopologyReply {

@@ -36,7 +36,7 @@ use crate::info::{
 };
 use crate::memory::IncompleteInput;
 use crate::output::Output;
-use crate::protocol::Put;
+use crate::publisher::message::Put;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
 use lane::Lane;

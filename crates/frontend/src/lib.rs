@@ -55,8 +55,11 @@ mod deferred;
 mod error;
 mod firehose;
 mod info;
+mod interceptors;
 pub mod internal;
+mod ledger;
 pub mod limits;
+mod lock;
 #[doc(hidden)]
 pub mod memory;
 #[doc(hidden)]
@@ -94,20 +97,19 @@ pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
     FlowsInfo, MessageCounters,
 };
+#[doc(hidden)]
+pub use interceptors::{Interceptors, StampMode};
 pub use internal::InternalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
 pub use protocol::Container;
-pub use protocol::Put;
 #[doc(hidden)]
 pub use publisher::TopicKeys;
 #[doc(hidden)]
 pub use publisher::commit::{Commit, CommitHooks};
-#[doc(hidden)]
-pub use publisher::interceptors::{Interceptors, StampMode};
 pub use publisher::message::{
-    Message, PlainMessage, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
+    Message, PlainMessage, Put, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
 };
 #[doc(hidden)]
 pub use publisher::outcomes::{PublishOutcome, RefusalReason};

@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use leveret_model::view::sessions::SessionView;
 use leveret_model::view::streams::StreamClients;
-use leveret_model::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
+use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
 use crate::config::{ConnectionConfig, Peer};
@@ -55,6 +55,7 @@ use crate::info::{
 };
 use crate::memory::IncompleteInput;
 use crate::output::Output;
+use crate::publisher::message::Put;
 use crate::subscriber::{SubscribeContext, Subscriber};
 
 /// The server side of one client connection, as a state machine without IO.
@@ -202,17 +203,4 @@ pub trait Container {
 
     /// Returns a snapshot of each session, ordered by channel.
     fn sessions(&self) -> Vec<SessionView>;
-}
-
-/// A message that the broker itself publishes directly to a queue; see [`Protocol::put`].
-#[derive(Clone, Copy, Debug)]
-pub struct Put<'a> {
-    /// The target queue. If it has been deleted, the message is confirmed and discarded.
-    pub queue: QueueId,
-    /// The exchange and routing key to store with the message, each prefixed with a length byte.
-    pub address: &'a [u8],
-    /// The encoded property flags and values.
-    pub properties: &'a [u8],
-    /// The payload.
-    pub body: &'a [u8],
 }

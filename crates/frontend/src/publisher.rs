@@ -6,7 +6,6 @@
 //! slow path in `publisher/route.rs`.
 
 pub(crate) mod commit;
-pub(crate) mod interceptors;
 pub(crate) mod message;
 pub(crate) mod outcomes;
 pub(crate) mod reserved;
@@ -14,7 +13,7 @@ pub(crate) mod route;
 pub(crate) mod staged;
 
 use bytes::Bytes;
-use leveret_codec::Summary;
+use leveret_codec::{Properties, Summary};
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
@@ -24,10 +23,9 @@ use crate::client::ClientState;
 use crate::confirms::{ConfirmTracker, Confirmation};
 use crate::error::PublishError;
 use crate::info::{SIZE_CLASSES, size_class};
-use crate::protocol::Put;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
-use message::{Message, NO_PROPERTIES, PlainMessage};
+use message::{Message, NO_PROPERTIES, PlainMessage, Put};
 use outcomes::{Exceptions, PublishOutcome};
 
 /// The protocol-specific parts of a publish. The defaults suit a protocol without transactions and
@@ -188,6 +186,25 @@ impl Publisher {
             return self.publish_intercepted(message, context);
         }
         self.admit(message, context)
+    }
+
+    #[inline(never)]
+    fn publish_intercepted<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        context: &mut PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        let Some(interceptors) = context.broker.interceptors() else {
+            unreachable!("the caller has found interceptors");
+        };
+        let mut buffers = context.client.stamp_buffers.take().unwrap_or_default();
+        interceptors
+            .stamp(Properties::new(message.properties), context.now, &mut buffers)
+            .map_err(|error| message::malformed(error, message.properties))?;
+        let stamped = Message { properties: &buffers.properties, ..*message };
+        let published = self.admit(&stamped, context);
+        context.client.stamp_buffers = Some(buffers);
+        published
     }
 
     /// Publishes a message that needs no further stamps.

@@ -12,17 +12,14 @@ mod tests;
 
 use std::sync::Arc;
 
-use leveret_model::queue::lookup::Lookup;
-use leveret_model::queue::tracking::{StreamCall, StreamError};
-use leveret_model::{
-    BrokerError, ChannelKey, Permission, QueueId, QueueKind, QueueMeta, ResourceName,
-};
+use leveret_model::{BrokerError, ChannelKey, Permission, QueueKind, QueueMeta, ResourceName};
 
 use crate::access::Access;
-use crate::broker::{Broker, Call, Event};
+use crate::broker::{Broker, Event, check_level};
 use crate::client::ClientState;
 use crate::error::ErrorReply;
 
+pub use crate::broker::ask;
 pub use publisher::{EntryOutcome, PublisherEvent, StreamMessage, StreamPublisher};
 pub use reader::{ReadRequest, ReaderEvent, StreamReader};
 
@@ -44,24 +41,6 @@ pub fn find(
     let stream = Arc::clone(stream.ok_or_else(missing)?);
     check_level(broker)?;
     Ok(stream)
-}
-
-pub(crate) fn check_level(broker: &impl Broker) -> Result<(), BrokerError> {
-    if broker.supports_send_ids() {
-        return Ok(());
-    }
-    Err(BrokerError::Validation(StreamError::NeedsLevel3.to_string().into()))
-}
-
-/// Sends a request to a stream's leader. The result is one [`Event::Found`] with `ticket`.
-pub fn ask(
-    key: ChannelKey,
-    ticket: u64,
-    queue: QueueId,
-    call: StreamCall,
-    broker: &mut impl Broker,
-) {
-    broker.call(key, Call::Lookup { queue, ticket, lookup: Lookup::Stream(call) });
 }
 
 /// Returns the channel that an event concerns, unless it concerns the whole connection.

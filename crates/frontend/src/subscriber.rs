@@ -60,15 +60,14 @@ use outstanding::LazyOutstanding;
 use prefetch::Prefetch;
 use subscription::Pacing;
 
+pub use crate::lock::{LockHandOver, LockId, LockRequest, LockResult, LockSettlement};
 pub use consumers::{Consumer, Consumers, Recipient, Role};
 pub use credit::{
     CreditEvent, CreditSubscriber, LinkFlow, Modification, ModifyError, failed_deliveries,
 };
 pub use deadline::DeliveryDeadline;
-pub use detached::{DetachedLocks, EndedLock, LockHandOver, lock_duration_ms};
-pub use locks::{
-    DETACHED_LOCK_BYTES, FORMER_CONSUMER_BYTES, LockId, LockRequest, LockResult, LockSettlement,
-};
+pub use detached::{DetachedLocks, EndedLock, lock_duration_ms};
+pub use locks::{DETACHED_LOCK_BYTES, FORMER_CONSUMER_BYTES};
 pub use outstanding::Tags;
 pub use receipts::ANNOTATION_ADDRESS;
 pub use session::{SessionEvent, SessionLock};

@@ -11,7 +11,7 @@ use leveret_model::{
 
 #[cfg(doc)]
 use super::Event;
-use crate::subscriber::{LockHandOver, LockRequest};
+use crate::lock::{LockHandOver, LockRequest};
 
 /// A request from a connection to the node.
 ///

@@ -20,8 +20,7 @@ use crate::declarer::{Declarer, Step};
 use crate::error::{ChannelException, ErrorReply};
 use crate::info::ChannelInfo;
 use crate::objects::{SCHEDULED_BYTES, admit_stored};
-use crate::protocol::Put;
-use crate::publisher::message::{Message, PlainMessage, encode_address};
+use crate::publisher::message::{Message, PlainMessage, Put, encode_address};
 use crate::publisher::{PublishContext, PublishHooks, Publisher};
 use crate::stats::ChannelStats;
 use crate::subscriber::{

@@ -5,7 +5,7 @@ use leveret_codec::{
     ArrayView, Change, DecodeError, Properties, PropertyChanges, SHORT_STRING_MAX, Summary,
     TableView, TableWriter, ValueView, rewrite,
 };
-use leveret_model::{Body, Routed, Timestamp, names};
+use leveret_model::{Body, QueueId, Timestamp, names};
 
 use crate::error::{ErrorReply, PublishError};
 use crate::limits::BODY_BYTES_CEILING;
@@ -78,6 +78,20 @@ impl<'a> PlainMessage<'a> {
     }
 }
 
+/// A message that the broker itself publishes directly to a queue; see
+/// [`Protocol::put`](crate::Protocol::put).
+#[derive(Clone, Copy, Debug)]
+pub struct Put<'a> {
+    /// The target queue. If it has been deleted, the message is confirmed and discarded.
+    pub queue: QueueId,
+    /// The exchange and routing key to store with the message, each prefixed with a length byte.
+    pub address: &'a [u8],
+    /// The encoded property flags and values.
+    pub properties: &'a [u8],
+    /// The payload.
+    pub body: &'a [u8],
+}
+
 /// Returns whether any property that the broker interprets is present.
 #[inline]
 pub(crate) fn needs_processing(summary: &Summary<'_>) -> bool {
@@ -120,25 +134,6 @@ pub(crate) fn split_address(address: &[u8]) -> (&[u8], &[u8]) {
         return (&[], &[]);
     };
     (exchange, rest.get(1..).unwrap_or_default())
-}
-
-/// Buffers that a connection reuses for routing and rewriting. They carry no message data from one
-/// publish to the next.
-#[derive(Debug)]
-pub(crate) struct Scratch {
-    pub(crate) routed: Routed,
-    pub(crate) properties: Vec<u8>,
-    pub(crate) headers: Vec<u8>,
-    pub(crate) address: Vec<u8>,
-}
-
-impl Scratch {
-    /// Creates empty buffers. `random` seeds the exchanges that route at random.
-    pub(crate) fn new(random: [u8; 16]) -> Self {
-        let seed = random.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let (properties, headers, address) = (Vec::new(), Vec::new(), Vec::new());
-        Self { routed: Routed::new(seed), properties, headers, address }
-    }
 }
 
 /// Decodes and validates the properties of a publish.

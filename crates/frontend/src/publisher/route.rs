@@ -13,14 +13,14 @@ use leveret_model::{
 };
 use smallvec::SmallVec;
 
-use super::message::{self, Message, REPLY_PREFIX, Scratch};
+use super::message::{self, Message, REPLY_PREFIX};
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::{
     CheckedProperties, PublishContext, PublishHooks, Publisher, Staged, TopicKeys, route_key,
 };
 use crate::access::Access;
 use crate::broker::{Broker, Screening, Watchers};
-use crate::client::ClientState;
+use crate::client::{ClientState, Scratch};
 use crate::error::PublishError;
 use crate::route_cache::RouteCache;
 

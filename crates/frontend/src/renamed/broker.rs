@@ -20,9 +20,9 @@ use leveret_model::{
 use super::Call;
 #[cfg(doc)]
 use super::Event;
+use crate::interceptors::Interceptors;
 use crate::memory::MemoryBudget;
 use crate::objects::ObjectLedger;
-use crate::publisher::interceptors::Interceptors;
 use crate::{
     Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
     contract, forward_methods,

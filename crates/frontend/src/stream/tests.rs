@@ -7,6 +7,7 @@ use leveret_model::record::sections::Sections;
 use leveret_model::{BrokerError, Command, ConnectionId, PeerAddress, QueueDeclare, Timestamp};
 
 use super::*;
+use crate::broker::Call;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscription};
 use crate::testing::FakeNode;
 use crate::{ChannelStats, Peer, Subscriber};

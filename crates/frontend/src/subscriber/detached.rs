@@ -6,39 +6,11 @@ use std::sync::Arc;
 use leveret_model::limits::LOCK_DEFAULT_MS;
 use leveret_model::queue::lookup::Found;
 use leveret_model::{
-    Amendment, ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Settle, Settlement,
-    Timestamp, Topology,
+    Amendment, ConnectionId, QueueId, SeqRange, Settle, Settlement, Timestamp, Topology,
 };
 
-use super::locks::{LockId, LockRequest, LockResult};
 use super::visibility;
-use crate::objects::ObjectCharge;
-
-/// The locks that a consumer leaves behind; see [`Call::KeepLocks`](crate::contract::Call).
-#[derive(Clone, Debug)]
-pub struct LockHandOver {
-    pub(super) consumer: Arc<FormerConsumer>,
-    pub(super) locks: Vec<DetachedLock>,
-}
-
-#[derive(Debug)]
-pub(super) struct FormerConsumer {
-    pub(super) channel: ChannelKey,
-    pub(super) id: ConsumerId,
-    pub(super) queue: QueueId,
-    /// It covers all of its locks until the last has ended.
-    pub(super) _charge: ObjectCharge,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct DetachedLock {
-    pub(super) number: u64,
-    pub(super) position: Seq,
-    pub(super) until: Timestamp,
-    /// Whether it is a visibility timeout. Any other lock may be very long, and ends with its
-    /// connection.
-    pub(super) outlasts_connection: bool,
-}
+use crate::lock::{DetachedLock, FormerConsumer, LockHandOver, LockId, LockRequest, LockResult};
 
 /// A settlement that the node must pass to a queue.
 #[derive(Debug)]

@@ -8,13 +8,13 @@
 
 use std::sync::Arc;
 
-use leveret_model::queue::lookup::{Found, LookupError};
+use leveret_model::queue::lookup::Found;
 use leveret_model::view::holders::HolderId;
-use leveret_model::{Amendment, ChannelKey, ConnectionId, ConsumerId, QueueId, Settlement};
+use leveret_model::{ChannelKey, ConsumerId};
 
-use super::detached::{FormerConsumer, LockHandOver};
 use super::{CreditSubscriber, SubscribeContext, Subscriber, Tags};
 use crate::broker::{Broker, Call};
+use crate::lock::{FormerConsumer, LockHandOver, LockId, LockRequest, LockResult};
 use crate::objects::ObjectCharge;
 
 /// The estimated memory of a detached lock.
@@ -22,58 +22,6 @@ pub const DETACHED_LOCK_BYTES: usize = 160;
 
 /// The estimated memory that a consumer and its connection keep while they have detached locks.
 pub const FORMER_CONSUMER_BYTES: usize = 4096;
-
-/// Names a lock in the whole cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LockId {
-    /// The connection that has received the message. Its node has the lock.
-    pub connection: ConnectionId,
-    /// The delivery tag plus a random number of its subscriber. A restarted node uses the same
-    /// connection ids again, but not the same numbers.
-    pub number: u64,
-}
-
-/// A request to the keeper of a lock. Its sender has checked the permission to read `queue`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockRequest {
-    /// The queue. The request fails if the lock is one of another queue.
-    pub queue: QueueId,
-    /// The lock.
-    pub lock: LockId,
-    /// `None` renews the lock.
-    pub settlement: Option<LockSettlement>,
-}
-
-/// The end of a lock that a client asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockSettlement {
-    /// The settlement.
-    pub how: Settlement,
-    /// The changes to the message, which are valid and permitted. It has no author yet.
-    pub amendment: Amendment,
-}
-
-/// [`Found::LockedUntil`] after a renewal, and [`Found::Done`] after a settlement.
-pub type LockResult = Result<Found, LookupError>;
-
-impl LockRequest {
-    /// Returns the result for a lock that does not exist.
-    ///
-    /// # Errors
-    /// Always [`LookupError::LockLost`].
-    pub fn lost(&self) -> LockResult {
-        Err(LookupError::LockLost(self.lock.number))
-    }
-}
-
-impl LockSettlement {
-    /// Returns the amendment that must precede the settlement, if it changes anything.
-    pub(super) fn amendment_by(&self, channel: ChannelKey, id: ConsumerId) -> Option<Amendment> {
-        let author = Some((channel, id));
-        let has_effect = self.how != Settlement::Ack && self.amendment != Amendment::default();
-        has_effect.then(|| Amendment { author, ..self.amendment.clone() })
-    }
-}
 
 impl Subscriber {
     /// Returns the tag of the unsettled delivery that has this lock, if it is one of these.
@@ -128,7 +76,7 @@ impl CreditSubscriber {
         if let Some(charge) = self.charge_for_locks(cx) {
             let channel = self.subscriber.key;
             let consumer =
-                FormerConsumer { channel, id: self.id(), queue: self.queue(), _charge: charge };
+                FormerConsumer { channel, id: self.id(), queue: self.queue(), _charge: charge.0 };
             let locks = self.subscriber.outstanding.take_locks(cx);
             let hand_over = LockHandOver { consumer: Arc::new(consumer), locks };
             cx.client.call(channel, Call::KeepLocks(hand_over), cx.broker);

@@ -16,8 +16,7 @@ use leveret_model::{
 
 use super::SubscribeContext;
 use crate::access::Access;
-use crate::broker::Broker;
-use crate::stream::{ask, check_level};
+use crate::broker::{Broker, ask, check_level};
 
 /// The low bits of a rank, which order the connections that join in the same millisecond.
 const CONNECTION_BITS: u32 = 16;

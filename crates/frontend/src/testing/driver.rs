@@ -8,7 +8,7 @@ use leveret_model::{ChannelKey, ConnectionId, Delivery, QueueId, Timestamp};
 
 use super::FakeNode;
 use crate::contract::{Event, Protocol};
-use crate::subscriber::{LockRequest, LockResult};
+use crate::lock::{LockRequest, LockResult};
 use crate::{Answer, Output, Peer};
 
 /// The turns without any activity after which polled connections are idle.

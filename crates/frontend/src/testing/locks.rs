@@ -4,7 +4,8 @@ use leveret_model::ChannelKey;
 
 use super::FakeNode;
 use crate::broker::{Broker as _, Event};
-use crate::subscriber::{EndedLock, LockRequest, LockResult, lock_duration_ms};
+use crate::lock::{LockRequest, LockResult};
+use crate::subscriber::{EndedLock, lock_duration_ms};
 
 /// A `Call::Lock` that waits for the driver, which reaches the connections.
 #[derive(Debug)]

@@ -4,26 +4,25 @@
 //! As in RabbitMQ, most handshake errors are not reported; the socket is closed after three
 //! seconds.
 
-mod start;
-
 use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, connection};
+use leveret_codec::amqp_types::{FieldTable, LongString};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
 use leveret_frontend::connection::{
     IdleTimeouts, IdleTimer, Login, LoginFailure, LoginProgress, sasl,
 };
 use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
-use leveret_frontend::{Answer, ConnectionEnd, ErrorReply, Mechanism, Output};
+use leveret_frontend::{
+    Answer, ConnectionConfig, ConnectionEnd, ErrorReply, Mechanism, Output, Peer,
+};
 use leveret_model::Timestamp;
 
 use crate::connection::shared::Capabilities;
 use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
 use crate::limits::{FRAME_MIN, MISSED_HEARTBEATS_MAX};
-
-pub(crate) use start::start;
 
 /// The class and method id of connection.open, reported when it is refused.
 const CONNECTION_OPEN: (u16, u16) = (10, 40);
@@ -225,4 +224,17 @@ fn check_negotiated(name: &str, value: u32, min: u32, server: u32) -> Result<(),
         ));
     }
     Ok(())
+}
+
+/// Builds connection.start for one peer. EXTERNAL is offered only to a peer with a certificate.
+// rabbitmq: connection.start
+fn start(config: &ConnectionConfig, peer: &Peer) -> AMQPClass {
+    let names: Vec<&str> = sasl::offered(config, peer).map(Mechanism::name).collect();
+    AMQPClass::Connection(connection::AMQPMethod::Start(connection::Start {
+        version_major: 0,
+        version_minor: 9,
+        server_properties: FieldTable::from(&config.advertised_properties()),
+        mechanisms: LongString::from(names.join(" ")),
+        locales: LongString::from("en_US"),
+    }))
 }

@@ -19,6 +19,7 @@ use leveret_frontend::{
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 
+use crate::discharge;
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
@@ -27,7 +28,6 @@ use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
 use crate::shared::{Context, Shared, channel_of, counted_reply_bytes};
-use crate::transactions;
 
 /// The server side of an AMQP 1.0 connection.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl Control {
     fn flush<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
         self.flush_sessions(cx)?;
         while cx.shared.transactions.is_due() {
-            transactions::advance(&mut self.sessions, cx);
+            discharge::advance(&mut self.sessions, cx);
             self.flush_sessions(cx)?;
         }
         Ok(())

@@ -12,23 +12,22 @@ use std::sync::Arc;
 use leveret_amqp10::{
     Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, MapBuf, Outbound, Payload, Stored,
 };
+use leveret_codec::Table;
 use leveret_expression::Condition;
-use leveret_frontend::declarer::TopologyReply;
+use leveret_frontend::declarer::{Binding, TopologyReply, TopologyRequest};
 use leveret_frontend::{Access, ErrorReply, RefusalReason};
 use leveret_model::{QueueMeta, Reason, Record, Seq, Settlement, Timestamp, Topology};
 
 use self::service_bus::locks::{LockToken, Locking};
 use self::service_bus::{Bus, Place, RequestNode};
 use crate::fault::{Fault, Handled};
-use crate::job::Op;
-use crate::link::Identity;
 use crate::settings::Settings;
 
 pub(crate) use rabbitmq::RabbitMq;
 
 pub(crate) trait Dialect: fmt::Debug + Send + Sync {
     /// Plans a link, or refuses it.
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan>;
+    fn plan_link(&self, attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPlan>;
 
     /// Returns the address of a queue that the broker has created for a dynamic terminus.
     fn queue_address(&self, name: &str) -> String;
@@ -61,14 +60,21 @@ pub(crate) trait Dialect: fmt::Debug + Send + Sync {
     /// Returns the properties of the flow that tells a single active consumer its state.
     fn activity(&self, is_active: bool) -> MapBuf;
 
-    /// Returns whether the second link carries the responses to the requests of the first.
-    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool;
+    /// Returns how a link for requests finds the link for their responses.
+    fn pairing(&self) -> Pairing;
 }
 
 pub(crate) type TagBuffer = [u8; DELIVERY_TAG_BYTES_MAX];
 
+/// The field that is equal in a link for requests and in the link for their responses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pairing {
+    Name,
+    Address,
+}
+
 /// The facts with which a dialect plans.
-pub(crate) struct Environment<'a> {
+pub(crate) struct PlanContext<'a> {
     pub(crate) access: Access<'a>,
     pub(crate) topology: &'a Topology,
     pub(crate) settings: &'a Settings,
@@ -83,6 +89,33 @@ pub(crate) struct Environment<'a> {
 pub(crate) struct LinkPlan {
     pub(crate) ops: Vec<Op>,
     pub(crate) purpose: Purpose,
+}
+
+/// A step of a plan, which may have to wait for the node.
+#[derive(Debug)]
+pub(crate) enum Op {
+    Topology(TopologyRequest),
+    /// Declares an exclusive classic queue with a name that the broker has chosen.
+    DeclareTemporary(Arc<str>),
+    /// Fails unless the user may see this binding.
+    CheckBinding(Binding),
+    /// Reads the counts of a queue that the user may see, even another connection's exclusive one.
+    Count(String),
+    /// Fails unless the user may publish to this exchange.
+    CheckWrite(String),
+    /// Fails unless the direct reply-to address with this token has its consumer.
+    CheckReply(Arc<str>),
+    Subscribe(Box<NewConsumer>),
+    /// Replaces the token with which the user has logged in.
+    RenewToken(Vec<u8>),
+}
+
+#[derive(Debug)]
+pub(crate) struct NewConsumer {
+    pub(crate) queue: Arc<str>,
+    /// Whether the queue was a stream when the link's filters were chosen.
+    pub(crate) is_stream: bool,
+    pub(crate) arguments: Table,
 }
 
 #[derive(Debug)]
@@ -160,7 +193,7 @@ impl SettlementPlan {
 #[derive(Debug)]
 pub(crate) enum Node {
     /// It plans each from its encoded message, and the link runs them in order.
-    Planner(fn(&[u8], &Environment<'_>) -> Handled<Operation>),
+    Planner(fn(&[u8], &PlanContext<'_>) -> Handled<Operation>),
     /// The connection's [`Responder`](crate::responder::Responder) answers them.
     Responder(RequestNode),
 }

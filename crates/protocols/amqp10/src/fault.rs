@@ -1,5 +1,7 @@
 //! The errors that a client receives, each with the endpoint that it ends.
 
+use std::sync::Arc;
+
 use leveret_amqp10::condition::{
     CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, INTERNAL_ERROR, NOT_ALLOWED, NOT_FOUND,
     NOT_IMPLEMENTED, PRECONDITION_FAILED, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED,
@@ -9,7 +11,7 @@ use leveret_amqp10::{DecodeError, Error};
 use leveret_codec::ReplyCode;
 use leveret_frontend::objects::{ObjectRefusal, StoredRefusal};
 use leveret_frontend::{ConnectionEnd, ErrorReply};
-use leveret_model::BrokerError;
+use leveret_model::{BrokerError, ResourceName};
 
 /// The bytes of a description, which may repeat a client's text. An error then fits any frame.
 const DESCRIPTION_BYTES_MAX: usize = 255;
@@ -127,4 +129,8 @@ impl From<DecodeError> for Box<Fault> {
     fn from(error: DecodeError) -> Self {
         Fault::link(error.condition(), error.to_string())
     }
+}
+
+pub(crate) fn missing_queue(vhost: &Arc<str>, name: &str) -> BrokerError {
+    BrokerError::NotFound(ResourceName::queue(vhost, name))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leveret_codec::{ReplyCode, Table};
 use leveret_frontend::connection::{Operations, TokenRenewal};
 use leveret_frontend::contract::{Broker, Call};
-use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
+use leveret_frontend::declarer::{Step, TopologyReply};
 use leveret_frontend::subscriber::{CreditSubscriber, Subscription};
 use leveret_frontend::{Access, Answer, ChannelStats, Declarer, ErrorReply, REPLY_PREFIX};
 use leveret_model::queue::membership::GROUP_ARGUMENT;
@@ -15,33 +15,9 @@ use leveret_model::{
     BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName,
 };
 
+use crate::dialect::Op;
+use crate::fault::missing_queue;
 use crate::shared::Context;
-
-#[derive(Debug)]
-pub(crate) enum Op {
-    Topology(TopologyRequest),
-    /// Declares an exclusive classic queue with a name that the broker has chosen.
-    DeclareTemporary(Arc<str>),
-    /// Fails unless the user may see this binding.
-    CheckBinding(Binding),
-    /// Reads the counts of a queue that the user may see, even another connection's exclusive one.
-    Count(String),
-    /// Fails unless the user may publish to this exchange.
-    CheckWrite(String),
-    /// Fails unless the direct reply-to address with this token has its consumer.
-    CheckReply(Arc<str>),
-    Subscribe(Box<NewConsumer>),
-    /// Replaces the token with which the user has logged in.
-    RenewToken(Vec<u8>),
-}
-
-#[derive(Debug)]
-pub(crate) struct NewConsumer {
-    pub(crate) queue: Arc<str>,
-    /// Whether the queue was a stream when the link's filters were chosen.
-    pub(crate) is_stream: bool,
-    pub(crate) arguments: Table,
-}
 
 /// The reason for which a job may continue.
 #[derive(Debug)]
@@ -164,7 +140,7 @@ impl Job {
                 return Ok(Some(Call::Counts { queue: queue.id }));
             }
             Op::CheckBinding(binding) => {
-                Access::new(client, &cx.broker.topology()).check_binding_visible(binding)?;
+                binding.check_visible(Access::new(client, &cx.broker.topology()))?;
             }
             Op::CheckWrite(name) => check_write(name, Access::new(client, &cx.broker.topology()))?,
             Op::CheckReply(token) => {
@@ -233,10 +209,6 @@ impl Job {
         }
         Ok(())
     }
-}
-
-pub(crate) fn missing_queue(vhost: &Arc<str>, name: &str) -> BrokerError {
-    BrokerError::NotFound(ResourceName::queue(vhost, name))
 }
 
 fn declare_temporary<B: Broker>(name: &Arc<str>, cx: &Context<'_, B>) -> Result<Call, BrokerError> {

@@ -17,8 +17,9 @@ use leveret_model::Timestamp;
 use crate::dialect::service_bus::is_token_link;
 use crate::fault::{Fault, Handled, explanation};
 use crate::limits::{ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX};
-use crate::link::{address_of, is_coordinator};
+use crate::link::is_coordinator;
 use crate::shared::Context;
+use crate::terminus::address_of;
 
 #[derive(Debug)]
 pub(crate) struct LateLogin {

@@ -26,6 +26,7 @@
 mod channel;
 mod connection;
 mod dialect;
+mod discharge;
 mod fault;
 mod handshake;
 mod job;
@@ -34,13 +35,15 @@ mod late_login;
 mod limits;
 mod link;
 mod outbox;
+mod publish;
+mod receipt;
 mod responder;
 mod selector;
 mod session;
 mod sessions;
 mod settings;
 mod shared;
-mod source;
+mod terminus;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

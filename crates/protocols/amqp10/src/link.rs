@@ -32,18 +32,19 @@ use leveret_model::session::SessionNotice;
 use leveret_model::{ChannelKey, QueueId, QueueMeta};
 
 use crate::channel::Channel;
+use crate::dialect::Pairing;
 use crate::dialect::service_bus::locks::Locking;
 use crate::dialect::service_bus::{destination_of, is_token_link};
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
 use crate::limits::{ATTACH_BYTES_MAX, LINK_BYTES};
 use crate::shared::Context;
+use crate::terminus::address_of;
 use attaching::Attaching;
 
 pub(crate) use feed::QueueFeed;
 pub(crate) use incoming::Incoming;
 pub(crate) use outgoing::Outgoing;
-pub(crate) use publishing::{publish_converted, put_outcome, reject};
 pub(crate) use sender::{Wire, stored};
 
 #[derive(Debug)]
@@ -77,6 +78,19 @@ impl Identity {
         let all = self.address.iter().chain(&self.destination).map(String::as_str);
         all.filter(|address| !is_token_link(Some(address)))
     }
+
+    /// Returns whether a request's `reply-to` names this link, by its target or by its name.
+    pub(crate) fn is_named(&self, reply_to: &str) -> bool {
+        self.reply_address.as_deref() == Some(reply_to) || self.name == reply_to
+    }
+
+    /// Returns whether `responses` carries the responses to this link's requests.
+    pub(crate) fn pairs_with(&self, responses: &Self, by: Pairing) -> bool {
+        match by {
+            Pairing::Name => self.name == responses.name,
+            Pairing::Address => self.address == responses.address,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -102,13 +116,6 @@ struct Credit {
     link_credit: Option<u32>,
     drain: bool,
     echo: bool,
-}
-
-impl Identity {
-    /// Returns whether a request's `reply-to` names this link, by its target or by its name.
-    pub(crate) fn is_named(&self, reply_to: &str) -> bool {
-        self.reply_address.as_deref() == Some(reply_to) || self.name == reply_to
-    }
 }
 
 impl Link {
@@ -318,15 +325,6 @@ impl Link {
 
     pub(crate) fn outgoing(&mut self) -> Option<&mut Outgoing> {
         if let State::Outgoing(outgoing) = &mut self.state { Some(outgoing) } else { None }
-    }
-}
-
-/// Returns the address of the broker's end of a link.
-pub(crate) fn address_of<'a>(attach: &Attach<'a>) -> Option<&'a str> {
-    match (attach.role, attach.target) {
-        (Role::Sender, Some(AnyTarget::Node(target))) => target.address,
-        (Role::Sender, _) => None,
-        (Role::Receiver, _) => attach.source?.address,
     }
 }
 

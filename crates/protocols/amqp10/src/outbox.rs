@@ -22,9 +22,9 @@ use crate::dialect::Dialect as _;
 use crate::dialect::service_bus::condition::entity_not_found;
 use crate::dialect::service_bus::{Place, PlaceKind, ServiceBus, access, arrival};
 use crate::fault::{Fault, Handled};
-use crate::link::publish_converted;
+use crate::publish::publish_converted;
+use crate::receipt::TransactionId;
 use crate::shared::{Context, Shared};
-use crate::transactions::TransactionId;
 
 /// `T` identifies a batch to its sender.
 #[derive(Debug)]

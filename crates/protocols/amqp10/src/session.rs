@@ -476,7 +476,8 @@ impl Amqp10Session {
     /// Passes the responses of a link's requests to the link that the dialect pairs with it.
     fn forward_responses<B: Broker>(&mut self, handle: u32, cx: &mut Context<'_, B>) -> Handled {
         let Some(own) = self.links.get(&handle).map(|it| &it.identity) else { return Ok(()) };
-        let pair_handle = self.find_reply_link(|link| cx.shared.terms.dialect.pairs(own, link));
+        let pair_handle =
+            self.find_reply_link(|link| own.pairs_with(link, cx.shared.terms.dialect.pairing()));
         let (mut requests, mut pair) = (None, None);
         for (at, link) in &mut self.links {
             match &mut link.state {

@@ -19,9 +19,9 @@ use crate::dialect::Dialect;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
+use crate::receipt::TransactionId;
 use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
-use crate::transactions::TransactionId;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
@@ -429,7 +429,7 @@ impl Sessions {
         let find = |name: Option<&str>| {
             std::iter::once(own_session).chain(self.iter()).find_map(|session| {
                 let handle = session.find_reply_link(|responses| {
-                    dialect.pairs(requests, responses)
+                    requests.pairs_with(responses, dialect.pairing())
                         && name.is_none_or(|name| responses.is_named(name))
                 })?;
                 Some(ReplyLink { channel: session.channel.number, handle })

@@ -2,23 +2,26 @@
 
 use std::sync::Arc;
 
+use leveret_amqp10::condition::ILLEGAL_STATE;
 use leveret_amqp10::{Inbound, Outbound};
-use leveret_codec::Table;
+use leveret_codec::{ReplyCode, Table};
 use leveret_frontend::connection::{ConnectionCore, Operations};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
-    Access, ChannelException, ChannelStats, ClientState, ConnectionConfig, Output,
+    Access, ChannelException, ChannelStats, ClientState, ConnectionConfig, ErrorReply, Output,
 };
-use leveret_model::{ChannelKey, Timestamp};
+use leveret_model::{BrokerError, ChannelKey, Timestamp};
 
+use crate::dialect::service_bus::condition::{ENTITY_DISABLED, lock_lost};
 use crate::dialect::service_bus::{Bus, ServiceBus};
-use crate::dialect::{Dialect, Environment, RabbitMq};
+use crate::dialect::{Dialect, PlanContext, RabbitMq};
 use crate::fault::Fault;
 use crate::limits::{FRAME_MAX_CEILING, UNCOUNTED_REPLY_BYTES};
+use crate::receipt::Receipt;
 use crate::settings::Settings;
-use crate::transactions::{TransactionId, Transactions};
+use crate::transactions::Transactions;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -71,15 +74,6 @@ pub(crate) struct Terms {
     pub(crate) is_login_late: bool,
     /// The vhost that such a login opens.
     pub(crate) late_vhost: Option<Arc<str>>,
-}
-
-/// The fields of a transfer that its message still needs when it is complete.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Receipt {
-    pub(crate) delivery_id: u32,
-    pub(crate) is_settled: bool,
-    pub(crate) is_batch: bool,
-    pub(crate) transaction: Option<TransactionId>,
 }
 
 #[derive(Debug)]
@@ -150,6 +144,23 @@ impl Shared {
         self.last_serial = self.last_serial.wrapping_add(1);
         ChannelKey { number: channel + 1, incarnation: self.last_serial, ..self.client.key() }
     }
+
+    /// Returns the error for a destination that is forbidden or disabled.
+    pub(crate) fn access_fault(&self, error: BrokerError) -> Box<Fault> {
+        let reply = ErrorReply::from(error);
+        if reply.code == ReplyCode::PRECONDITION_FAILED && self.bus.is_some() {
+            return Fault::link(ENTITY_DISABLED, reply.text);
+        }
+        reply.into()
+    }
+
+    /// Returns the error for a delivery that the client no longer holds.
+    pub(crate) fn delivery_lost(&self) -> Box<Fault> {
+        if self.bus.is_some() {
+            return lock_lost();
+        }
+        Fault::link(ILLEGAL_STATE, "a delivery has timed out or is settled, or its link has ended")
+    }
 }
 
 /// Returns the part of a connection's held replies that needs a charge.
@@ -193,10 +204,10 @@ impl<B: Broker> Context<'_, B> {
     }
 
     /// Lets the dialect plan with a view of the topology.
-    pub(crate) fn plan<T>(&mut self, plan: impl FnOnce(&Environment<'_>) -> T) -> T {
+    pub(crate) fn plan<T>(&mut self, plan: impl FnOnce(&PlanContext<'_>) -> T) -> T {
         let (random, shared) = (self.broker.random(), &*self.shared);
         let topology = self.broker.topology();
-        plan(&Environment {
+        plan(&PlanContext {
             access: Access::new(&shared.client, &topology),
             topology: &topology,
             settings: &shared.settings,

@@ -1,6 +1,7 @@
 //! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
 
 mod backlog;
+mod binding;
 mod call_batch;
 mod claim_check;
 pub(crate) mod completed;

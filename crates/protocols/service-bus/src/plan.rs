@@ -4,20 +4,18 @@
 //! after the other, so a crash can end a plan anywhere. Their order is such that no accepted
 //! message is lost then, and that planning again completes the change.
 
-mod forwarding;
-
 use crate::arguments::{INCOMPLETE, is_service_bus, updated};
 use crate::names::DEAD_LETTERS;
-use crate::{Description, Error, Rule, dead_letter_queue, names, read, subscription_queue};
+use crate::{Description, Entity, Error, Rule, dead_letter_queue, names, read, subscription_queue};
 use leveret_model::command::{ArgumentsSpec, Creation};
 use leveret_model::exchange::rules::{
     self, RULES_PER_TOPIC_MAX, SQL_RULES_PER_TOPIC_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
 };
 use leveret_model::topology::Binding;
 use leveret_model::{
-    BindingSpec, BrokerError, Command, Destination, Exchange, ExchangeDeclare, Permission,
-    QueueDeclare, QueueMeta, Resource, ResourceKind, Table, Topology, TopologyCommand, User, Value,
-    Vhost,
+    BindingSpec, BrokerError, Command, DeadLetterTarget, Destination, Exchange, ExchangeDeclare,
+    Permission, QueueDeclare, QueueMeta, Resource, ResourceKind, Table, Topology, TopologyCommand,
+    User, Value, Vhost,
 };
 use std::sync::Arc;
 
@@ -317,9 +315,8 @@ impl Planner<'_> {
             Parent::None => None,
             Parent::Topic(topic) | Parent::Begun(topic) => Some(*topic),
         };
-        let forward = forwarding::target(self.vhost, description.forward_to.as_deref())?;
-        let onward =
-            forwarding::target(self.vhost, description.forward_dead_letters_to.as_deref())?;
+        let forward = forward_target(self.vhost, description.forward_to.as_deref())?;
+        let onward = forward_target(self.vhost, description.forward_dead_letters_to.as_deref())?;
 
         let existing = self.vhost.queue(&letters).map(|it| &**it);
         let arguments = description.dead_letter_arguments(&letters, onward.as_ref(), existing);
@@ -476,4 +473,24 @@ fn is_named(binding: &Binding, name: &str) -> bool {
 
 fn limit(max: usize, what: &str) -> Error {
     Error::Limit(format!("A topic can have at most {max} {what}."))
+}
+
+/// Returns the route to the queue or the topic with this name.
+/// A cycle is allowed, and ends at the limit on forwards.
+fn forward_target(vhost: &Vhost, name: Option<&str>) -> Result<Option<DeadLetterTarget>, Error> {
+    let Some(name) = name else { return Ok(None) };
+    match read::entity(vhost, name) {
+        Some(Entity::Queue(queue)) if read::queue(vhost, &queue.name).is_ok() => {
+            Ok(Some(DeadLetterTarget {
+                exchange: "".into(),
+                routing_key: Some(queue.name.clone()),
+            }))
+        }
+        Some(Entity::Topic(topic)) if !topic.internal => {
+            Ok(Some(DeadLetterTarget { exchange: topic.name.clone(), routing_key: None }))
+        }
+        _ => {
+            Err(Error::Invalid(format!("There is no queue or topic '{name:.300}' to forward to.")))
+        }
+    }
 }

@@ -18,15 +18,14 @@ use leveret_frontend::RefusalReason;
 use leveret_model::{Record, Settlement, Timestamp};
 
 use super::service_bus::locks::LockToken;
-use super::{Dialect, Environment, History, LinkPlan, SettlementPlan, TagBuffer};
+use super::{Dialect, History, LinkPlan, Pairing, PlanContext, SettlementPlan, TagBuffer};
 use crate::fault::{Fault, Handled};
-use crate::link::Identity;
 
 #[derive(Debug)]
 pub(crate) struct RabbitMq;
 
 impl Dialect for RabbitMq {
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
+    fn plan_link(&self, attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPlan> {
         terminus::plan(attach, env)
     }
 
@@ -98,8 +97,8 @@ impl Dialect for RabbitMq {
         MapBuf::new(|map| map.entry("rabbitmq:active", is_active))
     }
 
-    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool {
-        requests.name == responses.name
+    fn pairing(&self) -> Pairing {
+        Pairing::Name
     }
 }
 

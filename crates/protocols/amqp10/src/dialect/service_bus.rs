@@ -33,10 +33,9 @@ use leveret_model::{ChannelKey, Record, Timestamp};
 
 use self::locks::LockToken;
 use self::tokens::Tokens;
-use super::{Dialect, Environment, History, LinkPlan, SettlementPlan, TagBuffer};
+use super::{Dialect, History, LinkPlan, Pairing, PlanContext, SettlementPlan, TagBuffer};
 use crate::fault::{Fault, Handled};
-use crate::link::Identity;
-use crate::transactions::Enlistment;
+use crate::receipt::Enlistment;
 
 pub(crate) use terminus::{destination_of, is_token_link};
 
@@ -114,7 +113,7 @@ impl std::fmt::Debug for Request {
 }
 
 impl Dialect for ServiceBus {
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
+    fn plan_link(&self, attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPlan> {
         terminus::plan(attach, env)
     }
 
@@ -166,7 +165,7 @@ impl Dialect for ServiceBus {
     }
 
     /// Not every SDK names its reply link in a request, so `reply-to` only chooses among these.
-    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool {
-        requests.address == responses.address
+    fn pairing(&self) -> Pairing {
+        Pairing::Address
     }
 }

@@ -22,8 +22,8 @@ use super::{Credit, Identity, Incoming, Outgoing, State, coordinator, is_coordin
 use crate::channel::Channel;
 use crate::dialect::service_bus::locks::Locking;
 use crate::dialect::{LinkPlan, Node, Purpose};
-use crate::fault::{Fault, Handled};
-use crate::job::{Job, Wake, missing_queue};
+use crate::fault::{Fault, Handled, missing_queue};
+use crate::job::{Job, Wake};
 use crate::limits::{BATCH_BYTES_ADVERTISED, REQUEST_BYTES_MAX, RESPONDER_REQUEST_BYTES_MAX};
 use crate::shared::Context;
 

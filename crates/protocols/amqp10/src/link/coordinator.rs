@@ -6,10 +6,10 @@ use leveret_amqp10::{Declared, DeliveryState, Message, TransactionCommand};
 use leveret_frontend::contract::Broker;
 use leveret_model::ChannelKey;
 
-use super::publishing::{put_outcome, reject};
 use crate::fault::{Fault, Handled};
-use crate::shared::{Context, Receipt};
-use crate::transactions::{Discharge, TransactionId, check_rights, declare};
+use crate::receipt::{Receipt, TransactionId, put_outcome, reject};
+use crate::shared::Context;
+use crate::transactions::Discharge;
 
 pub(super) const CAPABILITIES: &[&str] =
     &["amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"];
@@ -50,4 +50,19 @@ pub(super) fn accept<B: Broker>(
         None => Err(Fault::link(DECODE_ERROR, "a coordinator takes a declare or a discharge")),
     };
     result.or_else(|fault| reject(receipt, fault, channel, cx.out))
+}
+
+fn declare<B: Broker>(link: ChannelKey, cx: &mut Context<'_, B>) -> Handled<TransactionId> {
+    let work = cx.shared.transactions.admit(&cx.shared.client, cx.broker)?;
+    let serial = cx.shared.next_key(0).incarnation;
+    Ok(cx.shared.transactions.begin(serial, link, work))
+}
+
+/// Checks that the client may still send what it has sent in an open transaction.
+fn check_rights<B: Broker>(id: TransactionId, cx: &Context<'_, B>) -> Handled {
+    let Some(transaction) = cx.shared.transactions.open.get(&id) else { return Ok(()) };
+    transaction.work.check_tokens(cx.shared.bus.as_deref(), cx.now)?;
+    let Some(messages) = &transaction.work.messages else { return Ok(()) };
+    let checked = messages.check_rights(&cx.shared.client, &*cx.broker);
+    checked.map_err(|error| cx.shared.access_fault(error))
 }

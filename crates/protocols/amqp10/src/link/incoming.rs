@@ -13,7 +13,7 @@ use leveret_frontend::{Output, Publisher};
 use leveret_model::ChannelKey;
 use leveret_model::view::sessions::{IncomingLinkView, LinkState};
 
-use super::publishing::{Publishing, reject};
+use super::publishing::Publishing;
 use super::requests::Requests;
 use super::run::TransferRun;
 use super::sending::Sending;
@@ -24,8 +24,8 @@ use crate::job::Wake;
 use crate::limits::{
     ALARM_GRACE_BYTES, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX, RESPONDER_CREDIT,
 };
-use crate::shared::{Context, Receipt, Shared};
-use crate::transactions::TransactionId;
+use crate::receipt::{Receipt, TransactionId, reject};
+use crate::shared::{Context, Shared};
 
 #[derive(Debug)]
 pub(crate) struct Incoming {

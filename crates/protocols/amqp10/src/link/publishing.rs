@@ -4,25 +4,22 @@
 
 use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
-use leveret_amqp10::{
-    Converted, DeliveryState, Disposition, Error, Inbound, InboundOptions, Message, Role,
-};
+use leveret_amqp10::{Converted, DeliveryState, Error, Inbound, InboundOptions, Message};
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_frontend::assembly;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{
-    ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError, PublishHooks,
-    PublishOutcome, Publisher, Run, RunValue, Staged, TagRuns,
+    ChannelStats, ErrorReply, PublishError, PublishOutcome, Publisher, Run, RunValue, TagRuns,
 };
 use leveret_model::record::sections::Sections;
-use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
+use leveret_model::{BODY_BY_REFERENCE, ChannelKey, QueueId};
 
 use super::run::TransferRun;
 use crate::channel::Channel;
 use crate::dialect::{Dialect, Route};
 use crate::fault::{Fault, Handled};
-use crate::shared::{Context, Receipt, Shared};
-use crate::transactions::{Work, answer_staged};
+use crate::publish::publish_converted;
+use crate::receipt::{Receipt, TransactionId, put_outcome, reject};
+use crate::shared::{Context, Shared};
 
 #[derive(Debug)]
 pub(crate) struct Publishing {
@@ -64,28 +61,6 @@ impl RunValue for DeliveryId {
     #[inline]
     fn continued_by(self, n: u32, next: Self) -> bool {
         self.advanced(n) == next
-    }
-}
-
-struct Hooks<'a> {
-    transaction: Option<&'a mut Work>,
-    sections: Sections<'a>,
-}
-
-impl PublishHooks for Hooks<'_> {
-    fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
-        unreachable!("no message is mandatory");
-    }
-
-    #[inline]
-    fn is_transactional(&self) -> bool {
-        self.transaction.is_some()
-    }
-
-    fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
-        if let Some(transaction) = &mut self.transaction {
-            transaction.stage_message(record, self.sections, staged);
-        }
     }
 }
 
@@ -261,62 +236,17 @@ fn convert<'a>(payload: &'a [u8], inbound: &'a mut Inbound) -> Handled<Converted
     converted.map_err(|it| Fault::link(it.condition(), it.to_string()))
 }
 
-/// Publishes a converted message to an address, with these extension sections, or stages it in a
-/// transaction.
-#[inline]
-pub(crate) fn publish_converted<B: Broker>(
-    publisher: &mut Publisher,
-    (address, converted, sections): (&[u8], &Converted<'_>, Sections<'_>),
-    assembled: Option<&Bytes>,
-    (client, stats): (&mut ClientState, &mut ChannelStats),
-    mut transaction: Option<&mut Work>,
-    broker: &mut B,
-    now: Timestamp,
-) -> Result<(), Box<PublishError>> {
-    let Converted { properties, body, .. } = *converted;
-    let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| assembly::share(body, assembled));
-    let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
-    let message = leveret_frontend::Message { address, mandatory: false, properties, body };
-    if !sections.is_empty() {
-        broker.set_sections(sections);
-    }
-    if let Some(transaction) = &mut transaction {
-        transaction.prepare_message(client, broker);
-    }
-    let hooks = Hooks { transaction, sections };
-    let context = &mut PublishContext { client, stats, broker, hooks, now };
-    let published = publisher.publish(&message, context);
-    if !sections.is_empty() {
-        broker.set_sections(Sections::NONE);
-    }
-    published
-}
-
-/// Rejects one message. The client would not learn of that for a pre-settled one, so its link ends.
-#[cold]
-pub(crate) fn reject(
+/// Answers a message that was just staged. A pre-settled one that has failed fails the commit.
+fn answer_staged<B>(
+    id: TransactionId,
     receipt: Receipt,
-    fault: Box<Fault>,
     channel: u16,
-    out: &mut Output,
+    cx: &mut Context<'_, B>,
 ) -> Handled {
-    if receipt.is_settled {
-        return Err(fault);
+    match cx.shared.transactions.find(id)?.finish_transfer() {
+        Ok(outcome) => id.put_outcome(receipt, outcome, channel, cx.out),
+        Err(_) if receipt.is_settled => {}
+        Err(fault) => return reject(receipt, fault, channel, cx.out),
     }
-    let state = DeliveryState::Rejected(Some(fault.to_error()));
-    put_outcome(receipt.delivery_id, 1, state, channel, out);
     Ok(())
-}
-
-/// Settles `n` of the client's deliveries.
-pub(crate) fn put_outcome(
-    first: u32,
-    n: u32,
-    state: DeliveryState<'_>,
-    channel: u16,
-    out: &mut Output,
-) {
-    let (last, state) = ((n > 1).then(|| first.wrapping_add(n - 1)), Some(state));
-    Disposition { role: Role::Receiver, first, last, settled: true, state, batchable: false }
-        .put(out.buf(), channel);
 }

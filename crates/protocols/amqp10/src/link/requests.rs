@@ -12,15 +12,14 @@ use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_model::ChannelKey;
 
-use super::publishing::put_outcome;
 use crate::channel::Channel;
 use crate::dialect::service_bus::{Request, RequestNode, arrival};
 use crate::dialect::{Completed, Node, Operation, Respond};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake};
 use crate::limits::{UNCOUNTED_REQUEST_BYTES, UNSENT_REPLY_BYTES_MAX};
-use crate::shared::{Context, Receipt, Shared, counted_reply_bytes};
-use crate::transactions::{Enlistment, RequestRun, TransactionId};
+use crate::receipt::{Enlistment, Receipt, RequestRun, TransactionId, put_outcome};
+use crate::shared::{Context, Shared, counted_reply_bytes};
 
 pub(crate) struct Requests {
     key: ChannelKey,

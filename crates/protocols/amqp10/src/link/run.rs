@@ -7,7 +7,7 @@ use leveret_amqp10::{Frame, FrameKind, Inbound, InboundOptions, SenderSettleMode
 use leveret_frontend::PlainMessage;
 use leveret_model::BODY_BY_REFERENCE;
 
-use crate::shared::Receipt;
+use crate::receipt::Receipt;
 
 /// Consecutive transfers of one link, each with a whole, small message that is only data.
 pub(super) struct TransferRun<'a> {

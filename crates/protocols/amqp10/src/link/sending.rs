@@ -5,13 +5,12 @@ use leveret_amqp10::{DeliveryState, Outcome, split_batch};
 use leveret_frontend::contract::Broker;
 use leveret_model::ChannelKey;
 
-use super::publishing::{put_outcome, reject};
 use crate::channel::Channel;
 use crate::dialect::service_bus::Place;
 use crate::fault::Handled;
 use crate::outbox::Outbox;
-use crate::shared::{Context, Receipt};
-use crate::transactions::TransactionId;
+use crate::receipt::{Receipt, TransactionId, put_outcome, reject};
+use crate::shared::Context;
 
 #[derive(Debug)]
 pub(super) struct Sending {

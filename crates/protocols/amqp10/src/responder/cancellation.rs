@@ -10,7 +10,7 @@ use leveret_model::{Permission, QueueId, Timestamp};
 use leveret_service_bus::read;
 
 use super::operation::scheduling_queue;
-use crate::dialect::Environment;
+use crate::dialect::PlanContext;
 use crate::dialect::service_bus::condition::entity_not_found;
 use crate::dialect::service_bus::{Place, PlaceKind};
 use crate::fault::Handled;
@@ -39,7 +39,7 @@ impl Cancellation {
         place: &Place,
         numbers: Vec<u64>,
         run: CancelRun,
-        env: &Environment<'_>,
+        env: &PlanContext<'_>,
     ) -> Handled<Self> {
         let (exchange, _) = place.target()?;
         env.access.check_exchange(Permission::Write, exchange)?;

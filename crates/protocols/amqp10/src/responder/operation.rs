@@ -23,7 +23,7 @@ use super::cancellation::{CancelRun, Cancellation};
 use super::locks::LockWork;
 use super::response::{Reply, field, items};
 use super::rules::Rules;
-use crate::dialect::Environment;
+use crate::dialect::PlanContext;
 use crate::dialect::service_bus::condition::{
     ARGUMENT_ERROR, SERVER_BUSY, entity_not_found, lock_lost,
 };
@@ -37,9 +37,9 @@ use crate::dialect::service_bus::{
 use crate::fault::{Fault, Handled};
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
+use crate::receipt::TransactionId;
 use crate::sessions::Sessions;
 use crate::shared::Context;
-use crate::transactions::TransactionId;
 
 pub(super) struct Operation<'a, 'c, B> {
     pub(super) key: ChannelKey,
@@ -395,7 +395,7 @@ impl<B: Broker> Operation<'_, '_, B> {
 
     fn receive_deferred(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let (queue, numbers) = (self.readable(place)?, sequence_numbers(body)?);
-        let needs_session = |env: &Environment<'_>| {
+        let needs_session = |env: &PlanContext<'_>| {
             env.topology.queue_by_id(queue).is_some_and(|it| it.requires_session())
         };
         let has_sessions = self.cx.plan(needs_session);
@@ -573,7 +573,7 @@ fn wait_for(n_open: usize, then: Then) -> Handled<Step> {
 }
 
 /// Returns the queue in which the scheduled messages of a queue or a topic wait.
-pub(super) fn scheduling_queue(place: &Place, env: &Environment<'_>) -> Option<QueueId> {
+pub(super) fn scheduling_queue(place: &Place, env: &PlanContext<'_>) -> Option<QueueId> {
     if place.kind == PlaceKind::Topic {
         let vhost = env.topology.vhost(env.access.vhost_name())?;
         return vhost.schedule_queue(&place.name).map(|queue| queue.id);

@@ -13,7 +13,7 @@ use leveret_service_bus::{
 };
 
 use super::response::{Reply, field};
-use crate::dialect::Environment;
+use crate::dialect::PlanContext;
 use crate::dialect::service_bus::Place;
 use crate::dialect::service_bus::condition::ARGUMENT_ERROR;
 use crate::fault::{Fault, Handled};
@@ -44,7 +44,7 @@ const COMPATIBILITY_LEVEL: i32 = 20;
 
 /// The rules of one subscription.
 pub(super) struct Rules<'a> {
-    env: &'a Environment<'a>,
+    env: &'a PlanContext<'a>,
     planner: Planner<'a>,
     queue: &'a str,
     topic: &'a str,
@@ -52,7 +52,7 @@ pub(super) struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    pub(super) fn of(place: &'a Place, env: &'a Environment<'a>) -> Handled<Self> {
+    pub(super) fn of(place: &'a Place, env: &'a PlanContext<'a>) -> Handled<Self> {
         let queue = &*place.name;
         let Address {
             entity: topic,

@@ -15,8 +15,9 @@ use super::operation::{Operation, Step, sequence_numbers, session_state};
 use super::response::Reply;
 use crate::dialect::service_bus::{Place, Request, settlement};
 use crate::fault::{Fault, Handled};
+use crate::receipt::{Enlistment, RequestRun, TransactionId};
 use crate::shared::{Context, Shared};
-use crate::transactions::{Enlistment, RequestRun, StagedRequest, TransactionId};
+use crate::transactions::StagedRequest;
 
 /// The operations that a transaction affects. The .NET SDK names its transaction in every request,
 /// and the others run at once.

@@ -16,8 +16,9 @@ use crate::dialect::SettlementPlan;
 use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled};
 use crate::link::{Identity, Link, QueueFeed, State};
+use crate::receipt::TransactionId;
 use crate::shared::{Context, Shared};
-use crate::transactions::{DeliveryKey, StagedSettlement, TransactionId, delivery_lost};
+use crate::transactions::{DeliveryKey, StagedSettlement};
 
 impl Amqp10Session {
     /// Adds the outcome of these deliveries to a transaction. A failure keeps their links, and
@@ -56,7 +57,7 @@ impl Amqp10Session {
             // The deliveries of a stream are not recorded, and settling them has no effect.
             let mut feeds = self.links.values().filter_map(Link::feed);
             let has_stream = feeds.any(|feed| !feed.plan.is_settling);
-            let result = if has_stream { Ok(()) } else { Err(delivery_lost(cx.shared)) };
+            let result = if has_stream { Ok(()) } else { Err(cx.shared.delivery_lost()) };
             if let Err(fault) = &result {
                 cx.shared.transactions.fail(id, fault);
             }
@@ -206,7 +207,7 @@ fn stage<B: Broker>(
         settlement::check_supported(&staged.plan, feed.credit.queue(), &*cx.broker)?;
     }
     if !feed.credit.subscriber.is_locked(delivery.tag, cx.now) {
-        return Err(delivery_lost(cx.shared));
+        return Err(cx.shared.delivery_lost());
     }
     let Shared { client, transactions, .. } = &mut *cx.shared;
     transactions.enter(id, cx.now)?.stage_settlement(delivery, staged, client, &*cx.broker)

@@ -6,29 +6,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_amqp10::Outcome;
 use leveret_amqp10::condition::{NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, TRANSACTION_ROLLBACK};
+use leveret_amqp10::{Outcome, Role};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::TRANSACTION_BYTES_MAX;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::{ClientState, Staged, StagedMessages, StagingFailure};
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::Sections;
-use leveret_model::{ChannelKey, NewRecord};
+use leveret_model::{ChannelKey, NewRecord, Timestamp};
 
 use crate::dialect::SettlementPlan;
-use crate::dialect::service_bus::Request;
+use crate::dialect::service_bus::{Bus, Request};
 use crate::fault::{Fault, Handled};
 use crate::limits::{STAGED_ITEM_BYTES, TRANSACTION_OVERHEAD_BYTES};
 
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     /// `None` before the first, and after a failure.
-    pub(super) messages: Option<StagedMessages>,
-    pub(super) settlements: BTreeMap<DeliveryKey, StagedSettlement>,
-    pub(super) requests: Vec<StagedRequest>,
+    pub(crate) messages: Option<StagedMessages>,
+    pub(crate) settlements: BTreeMap<DeliveryKey, StagedSettlement>,
+    pub(crate) requests: Vec<StagedRequest>,
     /// The addresses of the Service Bus links that have sent in it, each of which needs a token.
-    pub(super) addresses: BTreeSet<Box<str>>,
+    addresses: BTreeSet<Box<str>>,
     /// The ids of its scheduled messages.
     pub(super) schedule_ids: BTreeSet<u64>,
     /// The numbers among its `requests` that the commit has cancelled so far, by entity.
@@ -171,7 +171,7 @@ impl Work {
         self.n_unanswered -= 1;
     }
 
-    pub(super) fn awaits_requests(&self) -> bool {
+    pub(crate) fn awaits_requests(&self) -> bool {
         self.n_unanswered > 0
     }
 
@@ -202,7 +202,7 @@ impl Work {
     }
 
     /// Fails unless all that the client has sent is staged.
-    pub(super) fn check_complete(&self) -> Handled {
+    pub(crate) fn check_complete(&self) -> Handled {
         self.check()?;
         if self.n_unfinished > 0 {
             let text = "a message of the transaction was refused or is incomplete";
@@ -211,8 +211,17 @@ impl Work {
         Ok(())
     }
 
+    /// Fails unless a Service Bus client still has a token for each address that it has sent to.
+    pub(crate) fn check_tokens(&self, bus: Option<&Bus>, now: Timestamp) -> Handled {
+        let Some(bus) = bus else { return Ok(()) };
+        for address in &self.addresses {
+            bus.tokens.check_link(address, Role::Sender, now)?;
+        }
+        Ok(())
+    }
+
     /// Empties a transaction that has ended or failed, and returns its settlements.
-    pub(super) fn take_settlements(&mut self) -> BTreeMap<DeliveryKey, StagedSettlement> {
+    pub(crate) fn take_settlements(&mut self) -> BTreeMap<DeliveryKey, StagedSettlement> {
         self.requests.clear();
         self.addresses.clear();
         self.release(self.bytes);

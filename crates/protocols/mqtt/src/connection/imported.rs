@@ -11,48 +11,18 @@ use leveret_model::{
     BindingSpec, BrokerError, Destination, Permission, QueueMeta, Table, Topology, Value,
 };
 
+use super::binding::{OPTIONS, is_foreign, options_of, options_table};
 use super::call_batch::CallBatch;
 use super::plan::{Parts, RequestPlan, Step};
-use super::subscribe::{self, FILTER, OPTIONS, options_of};
-use super::subscriptions::{Grant, Subscriptions};
+use super::subscribe;
+use super::subscriptions::Subscriptions;
 use crate::codec::Options;
 use crate::hub::Hub;
-use crate::message::outbound::{Route, Stored};
 use crate::store::entry::Share;
 use crate::topic;
 
 /// The argument that RabbitMQ adds to a binding with options.
 const BINDING_KEY: &str = "x-binding-key";
-
-/// Returns whether RabbitMQ or an operator has created a binding, so that its filter is a guess.
-fn is_foreign(spec: &BindingSpec) -> bool {
-    let has = |name| spec.arguments.contains_key(name);
-    !has(FILTER) && (!has(OPTIONS) || spec.arguments.0.len() > 1)
-}
-
-/// Adds the subscriptions whose binding key matches a topic with dots that their filter does not.
-#[inline]
-pub(super) fn extend_grant(
-    inherited: &[(Arc<str>, BindingSpec)],
-    message: &Stored<'_>,
-    is_own: bool,
-    grant: &mut Option<Grant>,
-) {
-    if inherited.is_empty() || message.route != Route::Topic || !message.topic.contains(&b'.') {
-        return;
-    }
-    for (filter, spec) in inherited {
-        if topic::matches_key(filter.as_bytes(), message.record.routing_key())
-            && !topic::matches(filter.as_bytes(), message.topic)
-            && is_foreign(spec)
-        {
-            let options = options_of(&spec.arguments);
-            if !(is_own && options.no_local) {
-                grant.get_or_insert_with(Grant::default).add(options);
-            }
-        }
-    }
-}
 
 /// Removes the subscription that was guessed from the binding key of `filter`, if it differs from
 /// it, and returns its bindings.
@@ -159,7 +129,7 @@ fn moved(spec: &BindingSpec, own_queue: &Arc<str>) -> BindingSpec {
     let options = Options { qos: 0, ..options_of(&spec.arguments) };
     let mut arguments = Table::new();
     arguments.insert(BINDING_KEY, &*String::from_utf8_lossy(&spec.key));
-    arguments.insert(OPTIONS, Value::Table(subscribe::options_table(options)));
+    arguments.insert(OPTIONS, Value::Table(options_table(options)));
     let destination = Destination::Queue(Arc::clone(own_queue));
     BindingSpec { destination, arguments, ..spec.clone() }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::binding::{FILTER, OPTIONS, options_of, options_table};
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::objects::CONSUMER_BYTES;
 use leveret_frontend::{Access, ClientState};
@@ -17,21 +18,16 @@ use super::call_batch::CallBatch;
 use super::imported;
 use super::plan::{Parts, RequestPlan, Step};
 use super::retained::Scans;
-use super::subscriptions::{Subscriptions, footprint};
+use super::subscriptions::{Subscriptions, check_topic, footprint};
 use super::turn::Turn;
 use crate::codec::Options;
-use crate::codec::encode::{REMAINING_MAX, SUBACK, UNSUBACK, subscription_ack};
+use crate::codec::encode::{SUBACK, UNSUBACK, subscription_ack};
 use crate::durable_queues::QueueTerms;
 use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
 use crate::limits::{FILTER_BYTES_MAX, SESSION_SHARES_MAX, SESSION_SUBSCRIPTIONS_MAX};
 use crate::store::entry::Share;
 use crate::topic;
-
-/// The binding argument with the options of a persistent session's subscription.
-pub(super) const OPTIONS: &str = "x-mqtt-subscription-opts";
-/// The binding argument with a filter that the binding key does not determine.
-pub(super) const FILTER: &str = "x-mqtt-filter";
 
 /// The options of a filter before and after a SUBSCRIBE, which may name it several times.
 struct Replacement {
@@ -235,14 +231,6 @@ pub(super) fn check(
     check_topic(filter, &access, hub)
 }
 
-pub(super) fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
-    access.check_exchange(Permission::Read, &hub.settings.exchange)?;
-    for key in topic::read_permission_keys(filter) {
-        access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
-    }
-    Ok(())
-}
-
 /// Applies the limits to a subscription. `room` is that of the vhost.
 fn admit<B: Broker>(
     filter: &str,
@@ -435,33 +423,9 @@ fn bindings(
     topic::binding_keys(filter).into_iter().map(spec).collect()
 }
 
-pub(super) fn options_table(options: Options) -> Table {
-    let mut table = Table::new();
-    table.insert("id", i64::from(options.id));
-    table.insert("no-local", options.no_local);
-    table.insert("qos", i64::from(options.qos));
-    table.insert("retain-as-published", options.retain_as_published);
-    table.insert("retain-handling", i64::from(options.retain_handling));
-    table
-}
-
 /// Returns the filter of a session's binding, and its QoS if the binding stores it.
 pub(crate) fn subscription_of(key: &[u8], arguments: &Table) -> (String, Option<u8>) {
     let filter = arguments.get(FILTER).and_then(Value::as_str);
     let qos = arguments.get(OPTIONS).map(|_| options_of(arguments).qos);
     (filter.map_or_else(|| topic::filter_of_key(key), str::to_owned), qos)
-}
-
-/// Reads the options in a binding's arguments. Without them it has QoS 1, like its queue.
-pub(super) fn options_of(arguments: &Table) -> Options {
-    let get = |name| arguments.get(OPTIONS)?.as_table()?.get(name);
-    let number = |name, max: i64| get(name)?.as_i64().filter(|n| (0..=max).contains(n));
-    let flag = |name| get(name).and_then(Value::as_bool).unwrap_or(false);
-    Options {
-        qos: number("qos", 2).unwrap_or(1) as u8,
-        no_local: flag("no-local"),
-        retain_as_published: flag("retain-as-published"),
-        retain_handling: number("retain-handling", 2).unwrap_or(0) as u8,
-        id: number("id", REMAINING_MAX as i64).unwrap_or(0) as u32,
-    }
 }

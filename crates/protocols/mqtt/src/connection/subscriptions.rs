@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use leveret_frontend::ClientState;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
-use leveret_model::BindingSpec;
+use leveret_frontend::{Access, ClientState};
+use leveret_model::{BindingSpec, BrokerError, Permission};
 use smallvec::SmallVec;
 
+use super::binding::{is_foreign, options_of};
 use crate::codec::Options;
+use crate::hub::Hub;
 use crate::limits::{SUBSCRIPTION_BYTES, UNCOUNTED_SUBSCRIPTION_BYTES};
 use crate::message::outbound::{Route, Stored, SubscriptionIds};
 use crate::topic;
@@ -141,7 +143,7 @@ impl Subscriptions {
                 grant.get_or_insert_with(Grant::default).add(*options);
             }
         }
-        super::imported::extend_grant(&self.inherited, message, is_own, &mut grant);
+        extend_grant(&self.inherited, message, is_own, &mut grant);
         grant.or_else(|| {
             let is_explained = message.route != Route::Other && !routing.is_empty();
             // An operator has bound the queue, or the client has unsubscribed since.
@@ -238,4 +240,37 @@ fn words_of_topic(topic: &[u8]) -> Words {
 /// filter again.
 pub(super) fn footprint(filter: &str) -> usize {
     SUBSCRIPTION_BYTES + 4 * filter.len()
+}
+
+/// Checks that the user may read the topics of a filter.
+pub(super) fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
+    access.check_exchange(Permission::Read, &hub.settings.exchange)?;
+    for key in topic::read_permission_keys(filter) {
+        access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
+    }
+    Ok(())
+}
+
+/// Adds the subscriptions whose binding key matches a topic with dots that their filter does not.
+#[inline]
+fn extend_grant(
+    inherited: &[(Arc<str>, BindingSpec)],
+    message: &Stored<'_>,
+    is_own: bool,
+    grant: &mut Option<Grant>,
+) {
+    if inherited.is_empty() || message.route != Route::Topic || !message.topic.contains(&b'.') {
+        return;
+    }
+    for (filter, spec) in inherited {
+        if topic::matches_key(filter.as_bytes(), message.record.routing_key())
+            && !topic::matches(filter.as_bytes(), message.topic)
+            && is_foreign(spec)
+        {
+            let options = options_of(&spec.arguments);
+            if !(is_own && options.no_local) {
+                grant.get_or_insert_with(Grant::default).add(options);
+            }
+        }
+    }
 }

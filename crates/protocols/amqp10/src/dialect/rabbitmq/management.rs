@@ -15,9 +15,8 @@ use leveret_model::view::DeleteConditions;
 use leveret_model::{Destination, QueueMeta, names};
 
 use super::address::{decode, encode};
-use crate::dialect::{Completed, Environment, Operation};
+use crate::dialect::{Completed, Op, Operation, PlanContext};
 use crate::fault::{Fault, Handled, Scope, explanation};
-use crate::job::Op;
 
 /// The descriptors of the sections that may be a request's body.
 const DATA: u64 = 0x75;
@@ -51,7 +50,7 @@ struct Response {
     body: Vec<u8>,
 }
 
-pub(super) fn serve(payload: &[u8], env: &Environment<'_>) -> Handled<Operation> {
+pub(super) fn serve(payload: &[u8], env: &PlanContext<'_>) -> Handled<Operation> {
     let (Properties { message_id, subject, to, .. }, body) = parse(payload)?;
     let (op, kind) = plan(subject.unwrap_or_default(), to.unwrap_or_default(), body, env)
         .unwrap_or_else(|text| (None, Kind::Known(Response::text(400, &text))));
@@ -87,7 +86,7 @@ fn plan(
     method: &str,
     path: &str,
     body: Value<'_>,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Result<Planned, Invalid> {
     let topology = |request, kind| (Some(Op::Topology(request)), kind);
     let (resource, query) = path.split_once('?').unwrap_or((path, ""));
@@ -128,7 +127,7 @@ fn plan(
     })
 }
 
-fn declare_queue(name: String, body: Value<'_>, env: &Environment<'_>) -> Result<Planned, Invalid> {
+fn declare_queue(name: String, body: Value<'_>, env: &PlanContext<'_>) -> Result<Planned, Invalid> {
     let fields = Fields::of(body, &["durable", "exclusive", "auto_delete", "arguments"])?;
     let status = if env.access.find_queue(&name).is_some() { 200 } else { 201 };
     if name.starts_with(names::REPLY_TO) {
@@ -145,7 +144,7 @@ fn declare_queue(name: String, body: Value<'_>, env: &Environment<'_>) -> Result
     Ok((Some(Op::Topology(request)), Kind::Queue(status)))
 }
 
-fn describe_queue(name: String, env: &Environment<'_>) -> Planned {
+fn describe_queue(name: String, env: &PlanContext<'_>) -> Planned {
     match name.strip_prefix(REPLY_PREFIX).map(Arc::from) {
         Some(token) => {
             (Some(Op::CheckReply(token)), Kind::ReplyQueue(name, env.access.vhost_name().clone()))
@@ -202,7 +201,7 @@ fn new_binding([source, queue, exchange, key]: [Option<&str>; 4]) -> Result<Bind
 }
 
 /// Returns the arguments of the bindings that differ from `wanted` in nothing else.
-fn arguments_of_bindings(wanted: &Binding, env: &Environment<'_>) -> Vec<Table> {
+fn arguments_of_bindings(wanted: &Binding, env: &PlanContext<'_>) -> Vec<Table> {
     let Some(vhost) = env.topology.vhost(env.access.vhost_name()) else { return Vec::new() };
     let mut found = Vec::new();
     let all: &mut dyn Iterator<Item = _> = match &wanted.destination {
@@ -217,7 +216,7 @@ fn arguments_of_bindings(wanted: &Binding, env: &Environment<'_>) -> Vec<Table> 
     found
 }
 
-fn list_bindings(wanted: &Binding, env: &Environment<'_>) -> Response {
+fn list_bindings(wanted: &Binding, env: &PlanContext<'_>) -> Response {
     let Binding { source, destination, key, .. } = wanted;
     let (field, short) = match destination {
         Destination::Queue(_) => ("destination_queue", "dstq"),
@@ -239,7 +238,7 @@ fn list_bindings(wanted: &Binding, env: &Environment<'_>) -> Response {
     })
 }
 
-fn unbind(pairs: &str, env: &Environment<'_>) -> Result<Op, Invalid> {
+fn unbind(pairs: &str, env: &PlanContext<'_>) -> Result<Op, Invalid> {
     let (mut binding, wanted) = binding_of_pairs(pairs, ';')?;
     if !wanted.is_empty() {
         let mut all = arguments_of_bindings(&binding, env).into_iter();

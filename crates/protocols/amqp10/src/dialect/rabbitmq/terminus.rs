@@ -15,10 +15,9 @@ use leveret_model::{Destination, QueueKind, names};
 use super::address::{self, OldAddress};
 use super::filter::Filters;
 use super::management;
-use crate::dialect::{Consumption, Environment, LinkPlan, Node, Purpose, Route};
-use crate::fault::{Fault, Handled};
-use crate::job::{NewConsumer, Op, missing_queue};
-use crate::source::{Filter, refuse_browsing, refuse_filters};
+use crate::dialect::{Consumption, LinkPlan, NewConsumer, Node, Op, PlanContext, Purpose, Route};
+use crate::fault::{Fault, Handled, missing_queue};
+use crate::terminus::{Filter, refuse_browsing, refuse_filters};
 
 const MANAGEMENT: &str = "/management";
 const TEMPORARY_QUEUE: &str = "temporary-queue";
@@ -32,7 +31,7 @@ const ARGUMENTS: [(&str, &str); 2] =
 /// The bytes of the container id and of the link's name in the name of a dynamic queue.
 const NAME_PART_BYTES_MAX: usize = 100;
 
-pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
+pub(super) fn plan(attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPlan> {
     match (attach.role, &attach.source, &attach.target) {
         (Role::Sender, _, Some(AnyTarget::Node(target))) => plan_target(attach, target, env),
         (Role::Sender, _, _) => Err(Fault::link(INVALID_FIELD, "a sender needs a target")),
@@ -44,7 +43,7 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPl
 fn plan_target(
     attach: &Attach<'_>,
     target: &Target<'_>,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Handled<LinkPlan> {
     let without_ops = |purpose| LinkPlan { ops: Vec::new(), purpose };
     if target.dynamic {
@@ -91,7 +90,7 @@ fn publish_to(exchange: &str, key: &str, declare: Option<Op>) -> LinkPlan {
 fn plan_source(
     attach: &Attach<'_>,
     source: &Source<'_>,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Handled<LinkPlan> {
     let (queue, mut ops): (Arc<str>, _) = match source.address.unwrap_or_default() {
         "" if source.dynamic && source.capabilities.contains(VOLATILE_QUEUE) => {
@@ -148,7 +147,7 @@ fn plan_source(
 
 /// Fails if the link would get messages that its source excludes, or remove those that it browses.
 /// `ops` declare the queue, if there are any.
-fn check_source(source: &Source<'_>, queue: &str, ops: &[Op], env: &Environment<'_>) -> Handled {
+fn check_source(source: &Source<'_>, queue: &str, ops: &[Op], env: &PlanContext<'_>) -> Handled {
     let kind = env.access.find_queue(queue).map(|found| found.kind);
     if kind == Some(QueueKind::Stream) {
         // rabbitmq: other filters that a stream does not apply are only left out of the attach
@@ -178,7 +177,7 @@ fn plan_replies(attach: &Attach<'_>, source: &Source<'_>) -> Handled<LinkPlan> {
 }
 
 /// Returns a queue for the link, and the operations that bind it.
-fn subscription(exchange: String, key: String, env: &Environment<'_>) -> (Arc<str>, Vec<Op>) {
+fn subscription(exchange: String, key: String, env: &PlanContext<'_>) -> (Arc<str>, Vec<Op>) {
     let name: Arc<str> = names::server_named(env.random).into();
     let destination = Destination::Queue(Arc::clone(&name));
     let binding = Binding { source: exchange, destination, key, arguments: Table::new() };
@@ -187,7 +186,7 @@ fn subscription(exchange: String, key: String, env: &Environment<'_>) -> (Arc<st
 }
 
 /// Returns the declare of a queue, unless it exists.
-fn declare(name: &str, terminus_durability: u32, env: &Environment<'_>) -> Option<Op> {
+fn declare(name: &str, terminus_durability: u32, env: &PlanContext<'_>) -> Option<Op> {
     env.access.find_queue(name).is_none().then(|| {
         Op::Topology(TopologyRequest::DeclareQueue {
             name: name.to_owned(),
@@ -203,7 +202,7 @@ fn dynamic_name(
     attach: &Attach<'_>,
     address: Option<&str>,
     capabilities: Symbols<'_>,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Handled<Arc<str>> {
     if address.is_some_and(|it| !it.is_empty()) {
         return Err(Fault::link(INVALID_FIELD, "a dynamic terminus has no address"));
@@ -217,7 +216,7 @@ fn dynamic_name(
     Ok(format!("amq.dyn-{container}-{link}-{:032x}", u128::from_be_bytes(env.random)).into())
 }
 
-fn old_address(text: &str, env: &Environment<'_>) -> Handled<OldAddress> {
+fn old_address(text: &str, env: &PlanContext<'_>) -> Handled<OldAddress> {
     if !env.settings.permits_address_v1 {
         let reason = "expected /queues/NAME or /exchanges/NAME/KEY; amqp10.permit_address_v1 \
                       permits the addresses of RabbitMQ 3.x";

@@ -8,7 +8,7 @@ use leveret_service_bus::{Entity, Right, TRANSFER_DEAD_LETTERS};
 
 use super::condition::ENTITY_DISABLED;
 use super::{Place, PlaceKind};
-use crate::dialect::Environment;
+use crate::dialect::PlanContext;
 use crate::fault::{Fault, Handled};
 
 /// Fails if the status of an entity refuses a client in this role.
@@ -37,7 +37,7 @@ pub(crate) fn check_place(place: &Place, role: Role, topology: &Topology, vhost:
 
 /// Checks a `$management` request, whose `operation` has no prefix. Messages that a receiver holds
 /// can be settled in any status.
-pub(crate) fn check_request(operation: &str, place: &Place, env: &Environment<'_>) -> Handled {
+pub(crate) fn check_request(operation: &str, place: &Place, env: &PlanContext<'_>) -> Handled {
     let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
     let right = match operation {
         "schedule-message" | "cancel-scheduled-message" => Right::Send,

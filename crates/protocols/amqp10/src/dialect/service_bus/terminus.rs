@@ -13,11 +13,10 @@ use leveret_service_bus::{Address, Entity, Right, SubQueue, path_of};
 use super::condition::ARGUMENT_ERROR;
 use super::locks::{Locking, SESSION_FILTER, stored_session_id};
 use super::{Place, PlaceKind, RequestNode, access};
-use crate::dialect::{Consumption, Environment, LinkPlan, Node, Purpose};
+use crate::dialect::{Consumption, LinkPlan, NewConsumer, Node, Op, PlanContext, Purpose};
 use crate::fault::{Fault, Handled};
-use crate::job::{NewConsumer, Op};
 use crate::limits::{SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX};
-use crate::source::{refuse_browsing, refuse_filters};
+use crate::terminus::{address_of, refuse_browsing, refuse_filters};
 
 /// The link property with the real destination of a sender that is attached to a via-entity.
 const DESTINATION: &str = "com.microsoft:transfer-destination-address";
@@ -33,8 +32,8 @@ pub(crate) fn is_token_link(address: Option<&str>) -> bool {
     address.is_some_and(|address| path_of(address).eq_ignore_ascii_case("$cbs"))
 }
 
-pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
-    let text = crate::link::address_of(attach);
+pub(super) fn plan(attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPlan> {
+    let text = address_of(attach);
     if is_token_link(text) {
         return Ok(to_request_node(attach.role, RequestNode::Tokens));
     }
@@ -69,7 +68,7 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPl
 }
 
 /// Looks up the entity of an address for which the connection has a token.
-fn resolve<'a>(text: &'a str, role: Role, env: &Environment<'_>) -> Handled<(Address<'a>, Entity)> {
+fn resolve<'a>(text: &'a str, role: Role, env: &PlanContext<'_>) -> Handled<(Address<'a>, Entity)> {
     let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
     bus.tokens.check_link(text, role, env.now)?;
     let (address, vhost) = (Address::parse(text)?, env.access.vhost_name());
@@ -87,7 +86,7 @@ fn send_via(
     via: &Place,
     destination: &str,
     is_management: bool,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Handled<LinkPlan> {
     let (address, entity) = resolve(destination, Role::Sender, env)?;
     let place = place_of(&entity, &address);
@@ -157,7 +156,7 @@ fn to_request_node(role: Role, node: RequestNode) -> LinkPlan {
 fn receive_from(
     queue: &QueueMeta,
     attach: &Attach<'_>,
-    env: &Environment<'_>,
+    env: &PlanContext<'_>,
 ) -> Handled<LinkPlan> {
     if queue.kind == QueueKind::Stream {
         return Err(not_allowed(&queue.name, "is a stream, whose messages cannot be settled"));

@@ -1,9 +1,12 @@
 //! Tests of the bounds on what clients create.
 
+use leveret_codec::Table;
 use leveret_model::Timestamp;
 
 use super::*;
+use crate::client::ClientState;
 use crate::config::Peer;
+use crate::objects::{CONSUMER_BYTES, ObjectCharge, admit_stored};
 use crate::testing::FakeNode;
 
 const MIB: usize = 1 << 20;

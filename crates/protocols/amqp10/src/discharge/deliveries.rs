@@ -3,19 +3,18 @@
 //! Until the commit they stay unsettled in the subscribers of their links, so their locks and
 //! timeouts run on. A commit fails if such a link has ended.
 
-use leveret_amqp10::condition::ILLEGAL_STATE;
 use leveret_amqp10::{DeliveryState, TransactionalState};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::Tags;
 use leveret_model::{Settlement, Timestamp};
 
-use super::{DeliveryKey, TransactionId, Work};
 use crate::dialect::SettlementPlan;
-use crate::dialect::service_bus::condition::lock_lost;
 use crate::dialect::service_bus::settlement;
-use crate::fault::{Fault, Handled};
+use crate::fault::Handled;
+use crate::receipt::TransactionId;
 use crate::sessions::Sessions;
-use crate::shared::{Context, Shared};
+use crate::shared::Context;
+use crate::transactions::{DeliveryKey, Work};
 
 /// The longest time between two renewals, in milliseconds. A Service Bus lock lasts at least 5 s.
 const RENEWAL_MS_MAX: u64 = 2_000;
@@ -29,14 +28,14 @@ pub(super) fn renew<B: Broker>(
 ) -> Handled<Timestamp> {
     let mut pause_ms = RENEWAL_MS_MAX;
     for DeliveryKey { link, tag } in work.settlements.keys() {
-        let (feed, stats) = sessions.feed_of(*link).ok_or_else(|| delivery_lost(cx.shared))?;
+        let (feed, stats) = sessions.feed_of(*link).ok_or_else(|| cx.shared.delivery_lost())?;
         if let Some(locking) = &mut feed.plan.locking
             && let Some(session) = &mut locking.session
         {
             session.renew(feed.credit.queue(), &*cx.broker, cx.now)?;
         }
         let renewed = feed.credit.subscriber.renew_lock(*tag, &mut cx.for_subscriber(stats));
-        let until = renewed.ok_or_else(|| delivery_lost(cx.shared))?;
+        let until = renewed.ok_or_else(|| cx.shared.delivery_lost())?;
         pause_ms = pause_ms.min(until.since(cx.now).div_ceil(2));
     }
     Ok(cx.now.plus(pause_ms))
@@ -74,7 +73,7 @@ fn settle_one<B: Broker>(
     cx: &mut Context<'_, B>,
 ) -> Handled {
     let found = sessions.feed_of(link).filter(|(feed, _)| feed.credit.subscriber.is_unacked(tag));
-    let (feed, stats) = found.ok_or_else(|| delivery_lost(cx.shared))?;
+    let (feed, stats) = found.ok_or_else(|| cx.shared.delivery_lost())?;
     let cx = &mut cx.for_subscriber(stats);
     if feed.plan.locking.is_some() {
         settlement::apply(plan, &mut feed.credit, tag, cx)
@@ -98,12 +97,4 @@ pub(super) fn roll_back<B: Broker>(
             _ = feed.credit.subscriber.settle(Tags::One(tag), how, &mut cx.for_subscriber(stats));
         }
     }
-}
-
-/// Returns the error for a delivery that the client no longer holds.
-pub(crate) fn delivery_lost(shared: &Shared) -> Box<Fault> {
-    if shared.bus.is_some() {
-        return lock_lost();
-    }
-    Fault::link(ILLEGAL_STATE, "a delivery has timed out or is settled, or its link has ended")
 }

@@ -1,7 +1,8 @@
-//! Refuses a receiver that would remove messages which it has asked to leave in their queue.
+//! Reads the broker's end of an attach. A receiver is refused if it would remove messages which it
+//! has asked to leave in their queue.
 
 use leveret_amqp10::condition::NOT_IMPLEMENTED;
-use leveret_amqp10::{Source, Value};
+use leveret_amqp10::{AnyTarget, Attach, Role, Source, Value};
 
 use crate::fault::{Fault, Handled};
 
@@ -58,4 +59,13 @@ pub(crate) fn refuse_filters(source: &Source<'_>, is_refused: fn(Filter<'_>) -> 
         }
     }
     Ok(())
+}
+
+/// Returns the address of the broker's end of a link.
+pub(crate) fn address_of<'a>(attach: &Attach<'a>) -> Option<&'a str> {
+    match (attach.role, attach.target) {
+        (Role::Sender, Some(AnyTarget::Node(target))) => target.address,
+        (Role::Sender, _) => None,
+        (Role::Receiver, _) => attach.source?.address,
+    }
 }

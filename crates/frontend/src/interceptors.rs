@@ -10,11 +10,6 @@ use leveret_codec::{
 };
 use leveret_model::Timestamp;
 
-use super::message::{Message, malformed};
-use super::{PublishContext, PublishHooks, Publisher};
-use crate::broker::Broker;
-use crate::error::PublishError;
-
 // rabbitmq: message_interceptors
 const NODE_HEADER: &[u8] = b"x-routed-by";
 
@@ -48,33 +43,12 @@ pub enum StampMode {
 #[derive(Debug, Default)]
 pub(crate) struct StampBuffers {
     headers: Vec<u8>,
-    properties: Vec<u8>,
-}
-
-impl Publisher {
-    #[inline(never)]
-    pub(super) fn publish_intercepted<B: Broker, H: PublishHooks>(
-        &mut self,
-        message: &Message<'_>,
-        context: &mut PublishContext<'_, B, H>,
-    ) -> Result<(), Box<PublishError>> {
-        let Some(interceptors) = context.broker.interceptors() else {
-            unreachable!("the caller has found interceptors");
-        };
-        let mut buffers = context.client.stamp_buffers.take().unwrap_or_default();
-        interceptors
-            .stamp(Properties::new(message.properties), context.now, &mut buffers)
-            .map_err(|error| malformed(error, message.properties))?;
-        let stamped = Message { properties: &buffers.properties, ..*message };
-        let published = self.admit(&stamped, context);
-        context.client.stamp_buffers = Some(buffers);
-        published
-    }
+    pub(crate) properties: Vec<u8>,
 }
 
 impl Interceptors {
     /// Writes `sent` with the stamps to `buffers.properties`.
-    fn stamp(
+    pub(crate) fn stamp(
         &self,
         sent: Properties<'_>,
         now: Timestamp,
