@@ -2,6 +2,8 @@
 
 mod call;
 mod event;
+mod renamed;
+mod report;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,28 +12,22 @@ use std::task::Waker;
 use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::ExchangeCounters;
-use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, Lookup, LookupError};
 use leveret_model::queue::tracking::{StreamCall, StreamError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
 use leveret_model::view::BoxFuture;
 use leveret_model::{
-    Annotation, AuthError, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord, QueueDeclare,
-    QueueId, Record, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
-    TraceSampler,
+    Annotation, AuthError, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord, QueueId,
+    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceSampler,
 };
 
-use crate::client::ClientState;
-use crate::error::ChannelException;
-use crate::info::{ConnectionInfo, FlowsInfo};
-use crate::interceptors::Interceptors;
-use crate::ledger::ObjectLedger;
-use crate::memory::MemoryBudget;
-use crate::renamed::ReleasedMethods;
+use crate::environment::{Environment, NodeProcess};
 
 pub use call::{Answer, Call, Counts, Declared};
 pub use event::{Event, Unstored, UnstoredCause};
+pub use renamed::ReleasedMethods;
+pub use report::{Report, Tap, TapEvent, Watchers};
 
 /// The node's interface to one connection. No method blocks.
 ///
@@ -55,6 +51,12 @@ pub trait Broker: ReleasedMethods {
     /// called.
     fn topology(&self) -> Self::Guard<'_>;
 
+    /// Returns the state that all connections of the node share.
+    fn environment(&self) -> &Environment;
+
+    /// Passes on a fact for the log, the statistics or the traces.
+    fn report(&mut self, report: Report<'_>);
+
     /// Authenticates a client through the configured backends; `client` is given if it has an id.
     /// Drive the result with [`Deferred`](crate::Deferred). The reason of a failure is for the log
     /// and is not sent to the client.
@@ -76,12 +78,6 @@ pub trait Broker: ReleasedMethods {
         is_valid: bool,
         now: Timestamp,
     ) -> Result<(), AuthError>;
-
-    /// Names the connection's protocol with its version, such as `Web STOMP 1.2`, in place of
-    /// [`Protocol::NAME`](crate::contract::Protocol::NAME), and makes `info` known before the turn
-    /// ends. Call it before [`authenticate`](Broker::authenticate), so that the login is counted
-    /// and reported under that name. Only the first name has an effect.
-    fn identify(&mut self, protocol: &'static str, info: ConnectionInfo);
 
     /// Returns a waker that sends [`Answer::Noted`] to `channel`.
     fn waker(&self, channel: ChannelKey) -> Waker;
@@ -131,41 +127,15 @@ pub trait Broker: ReleasedMethods {
         confirm: Option<(ChannelKey, u64)>,
     ) -> Option<(ChannelKey, u64)>;
 
-    /// Reports that a message published to `exchange` reached no queue and is not returned.
-    fn dropped_message(
-        &mut self,
-        vhost: &Arc<str>,
-        exchange: &[u8],
-        record: &NewRecord<'_>,
-        cause: DropCause,
-    );
-
-    /// Reports that an error has closed a channel, for the log.
-    fn channel_failed(&mut self, exception: &ChannelException<'_>);
-
-    /// Reports that the declare of a queue has failed its checks against `topology`, for the log.
-    fn declare_refused(&self, _topology: &Topology, _declare: &QueueDeclare, _error: &BrokerError) {
-    }
-
     /// Returns the shared counters of an exchange. They are valid until the exchange is deleted.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;
-
-    /// Copies a message to the vhost's firehose. Called only while the firehose is enabled.
-    // rabbitmq: rabbit_trace
-    fn tap(&mut self, tap: &Tap<'_>);
 
     /// Shows a routed message to the live tails of the exchanges that it has passed. Returns
     /// whether there are any; its route must then not be cached.
     fn tail(&self, vhost: &Vhost, routed: &Routed, record: &NewRecord<'_>) -> bool;
 
-    /// Reports the final counters of a closing channel that has published.
-    fn publisher_closed(&mut self, client: &ClientState, channel: ChannelKey, flows: &FlowsInfo);
-
     /// Returns the sampler that selects the distributed traces to record. Lock-free.
     fn followed(&self) -> TraceSampler;
-
-    /// Records a span for a message that belongs to a sampled trace.
-    fn follow(&mut self, context: TraceContext, tap: &Tap<'_>);
 
     /// Acknowledges, requeues or rejects delivered messages.
     fn settle(&mut self, queue: QueueId, settle: Settle);
@@ -186,30 +156,12 @@ pub trait Broker: ReleasedMethods {
     /// clients do not count as failed.
     fn is_shutting_down(&self) -> bool;
 
-    /// Returns the header in which the broker names a message's sender, if it is configured to.
-    /// Clients cannot set it.
-    fn reserved_header(&self) -> Option<&'static str>;
-
-    /// Returns the interceptors that stamp published messages, if any is configured.
-    fn interceptors(&self) -> Option<&Interceptors>;
-
-    /// Returns whether messages may have extension sections, which is from feature level 2 on.
-    fn supports_sections(&self) -> bool;
-
-    /// Returns whether messages may have a [`SendId`](leveret_model::record::send_id::SendId), and
-    /// streams sequences and stored offsets, which is from feature level 3 on.
-    fn supports_send_ids(&self) -> bool;
-
-    /// Returns the newest format that queues may be given, which follows the feature level.
-    fn queue_format(&self) -> QueueFormat;
-
     /// Returns the earliest time at which the client may have sent the current input, which is now
     /// unless that has had to wait. `None` below feature level 4, whose streams do not use it.
     fn input_time(&self) -> Option<Timestamp>;
 
-    /// Returns whether the client has left while its input had to wait, so that a later connection
-    /// of it may have got ahead.
-    fn is_overtaken(&self) -> bool;
+    /// Returns the facts about the client's socket that only the node knows.
+    fn socket(&self) -> SocketFacts;
 
     /// Sends a queue a [`Lookup::CheckRoom`](leveret_model::queue::lookup::Lookup::CheckRoom).
     /// `None` means that the result will arrive as an [`Event::Found`], whose ticket is the queue.
@@ -224,26 +176,12 @@ pub trait Broker: ReleasedMethods {
     /// What the connection does to such queues reaches the disk in order.
     fn is_in_local_log(&mut self, queue: QueueId) -> bool;
 
-    /// Returns whether queues can be changed in place, which is from feature level 3 on.
-    fn supports_queue_changes(&self) -> bool {
-        false
-    }
-
-    /// Returns the identity of this process in its cluster, or `None` on a standalone broker.
-    fn process(&self) -> Option<NodeProcess>;
-
     /// Returns whether a process is a live member of this node's cluster.
     fn is_running(&self, process: NodeProcess) -> bool;
 
     /// Returns the names of the nodes that have a queue, the leader's first, or none if it is only
     /// on this node and no cluster knows it.
     fn queue_nodes(&self, queue: QueueId) -> Vec<Arc<str>>;
-
-    /// Returns the port that the client has connected to, or 0 for a client within the process.
-    fn local_port(&self) -> u16;
-
-    /// Reports, for the metrics, that `n` deliveries have exceeded their visibility timeout.
-    fn count_visibility_timeouts(&mut self, n: u64);
 
     /// Sends a message to the direct reply-to consumer with this token. Returns `false` if the
     /// consumer is gone.
@@ -262,17 +200,8 @@ pub trait Broker: ReleasedMethods {
     /// answer will arrive as an [`Event::Answer`].
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer>;
 
-    /// Returns the totals of what the node's clients have created, if it counts that.
-    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>>;
-
-    /// Returns the node's budget for large messages, if it has one.
-    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>>;
-
     /// Returns the body bytes of a queue's ready messages, if this node has the queue.
     fn ready_bytes(&self, queue: QueueId) -> Option<u64>;
-
-    /// Reports that a connection has discarded `n` deliveries because its client is too slow.
-    fn count_skipped(&mut self, queue: QueueId, n: u64);
 
     /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];
@@ -285,14 +214,15 @@ pub trait Broker: ReleasedMethods {
     fn run_step(&mut self, work: &mut dyn FnMut(&mut Self));
 }
 
-/// One run of a cluster node, from its start to its end.
+/// The result of [`Broker::socket`].
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NodeProcess {
-    /// The node's id.
-    pub node: u64,
-    /// The number under which the process has registered.
-    pub incarnation: u64,
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SocketFacts {
+    /// The port that the client has connected to, or 0 for a client within the process.
+    pub local_port: u16,
+    /// Whether the client has left while its input had to wait, so that a later connection of it
+    /// may have got ahead.
+    pub is_overtaken: bool,
 }
 
 /// The decisions of the stateful exchanges on one message's route; see [`Broker::screen`].
@@ -322,57 +252,9 @@ impl Screening {
     }
 }
 
-/// The observers that see messages in addition to their consumers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watchers {
-    /// Whether the vhost's messages are copied to its firehose.
-    pub firehose: bool,
-    /// The sampler for distributed traces.
-    pub traces: TraceSampler,
-}
-
-impl Watchers {
-    /// Returns whether no observer is enabled.
-    #[must_use]
-    pub fn is_none(&self) -> bool {
-        !self.firehose && self.traces.is_none()
-    }
-}
-
-/// A published or delivered message, as reported to the firehose or to distributed tracing.
-#[derive(Clone, Copy, Debug)]
-pub struct Tap<'a> {
-    /// The vhost.
-    pub vhost: &'a str,
-    /// The client's user.
-    pub user: &'a str,
-    /// The client's address and port.
-    pub peer: &'a str,
-    /// The channel's number.
-    pub channel: u16,
-    /// Whether the message was published or delivered.
-    pub event: TapEvent<'a>,
-    /// The message.
-    pub record: Record<'a>,
-}
-
-/// The point at which a message is observed.
-#[derive(Clone, Copy, Debug)]
-pub enum TapEvent<'a> {
-    /// The message was published and routed to these queues.
-    Published(&'a [QueueId]),
-    /// The message is being delivered.
-    Delivered {
-        /// The source queue.
-        queue: QueueId,
-        /// Whether the message was delivered before.
-        redelivered: bool,
-    },
-}
-
 /// Fails below the feature level of [`ask`].
 pub(crate) fn check_level(broker: &impl Broker) -> Result<(), BrokerError> {
-    if broker.supports_send_ids() {
+    if broker.environment().level.supports_send_ids() {
         return Ok(());
     }
     Err(BrokerError::Validation(StreamError::NeedsLevel3.to_string().into()))

@@ -18,9 +18,10 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-/// Settings shared by all connections of a listener.
+/// The settings that a connection of any protocol gets when it opens, and keeps through a reload.
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct ConnectionConfig {
+pub struct ConnectionSettings {
     /// The version in server-properties. Clients parse it to enable features.
     pub product_version: String,
     /// The cluster name in server-properties.
@@ -58,10 +59,9 @@ pub struct ConnectionConfig {
     pub consumer_timeout_ms: Option<u64>,
 }
 
-impl ConnectionConfig {
+impl ConnectionSettings {
     /// Returns the server properties, from which clients decide which features to use.
     // rabbitmq: connection.start
-    #[doc(hidden)]
     #[must_use]
     pub fn advertised_properties(&self) -> Table {
         let mut capabilities = Table::new();
@@ -83,7 +83,7 @@ impl ConnectionConfig {
     }
 }
 
-impl Default for ConnectionConfig {
+impl Default for ConnectionSettings {
     fn default() -> Self {
         Self {
             product_version: PRODUCT_VERSION.to_owned(),

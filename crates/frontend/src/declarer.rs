@@ -12,7 +12,7 @@ use leveret_model::{
 };
 
 use crate::access::Access;
-use crate::broker::{Answer, Broker, Call, Counts};
+use crate::broker::{Answer, Broker, Call, Counts, Report};
 use crate::client::ClientState;
 use crate::error::ErrorReply;
 use crate::publisher::message::REPLY_PREFIX;
@@ -139,14 +139,22 @@ impl Declarer {
         }
         let topology = broker.topology();
         let access = Access::new(client, &topology);
-        self.check(request, &Checks { client, topology: &topology, access }, broker)
+        let mut refused = None;
+        let step =
+            self.check(request, &Checks { client, topology: &topology, access }, &mut refused);
+        drop(topology);
+        if let Some((declare, error)) = &refused {
+            broker.report(Report::DeclareRefused(declare, error));
+        }
+        step
     }
 
+    /// Leaves the declare of a queue in `refused` if it fails.
     fn check(
         &mut self,
         request: TopologyRequest,
         checks: &Checks<'_>,
-        broker: &impl Broker,
+        refused: &mut Option<(QueueDeclare, BrokerError)>,
     ) -> Result<Step, ErrorReply> {
         let (vhost, user) = (checks.client.vhost.clone(), checks.client.user_name.clone());
         Ok(match request {
@@ -165,9 +173,10 @@ impl Declarer {
                 };
                 let checked =
                     checks.topology.authorise_queue_declare(checks.access.user()?, &declare);
-                checked.inspect_err(|error| {
-                    broker.declare_refused(checks.topology, &declare, error)
-                })?;
+                if let Err(error) = checked {
+                    *refused = Some((declare, error.clone()));
+                    return Err(error.into());
+                }
                 self.generated_name = None;
                 Step::Call(Call::DeclareQueue(declare))
             }

@@ -5,7 +5,7 @@
 use leveret_codec::Properties;
 use leveret_model::{Block, Delivery, NewRecord, QueueId, Record, Topology};
 
-use crate::broker::{Broker, Tap, TapEvent, Watchers};
+use crate::broker::{Broker, Report, Tap, TapEvent, Watchers};
 use crate::client::ClientState;
 
 impl ClientState {
@@ -70,13 +70,13 @@ impl ClientState {
 
 fn notify<B: Broker>(watchers: Watchers, tap: &Tap<'_>, broker: &mut B) {
     if watchers.firehose {
-        broker.tap(tap);
+        broker.report(Report::Firehose(tap));
     }
     if watchers.traces.is_none() {
         return;
     }
     let headers = Properties::new(tap.record.properties()).headers();
     if let Some(context) = watchers.traces.context(headers) {
-        broker.follow(context, tap);
+        broker.report(Report::Span(context, tap));
     }
 }

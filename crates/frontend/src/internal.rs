@@ -12,6 +12,7 @@ mod channel;
 mod lane;
 mod link;
 mod message;
+mod renamed;
 mod request;
 mod responses;
 
@@ -21,11 +22,9 @@ use leveret_codec::{ReplyCode, Table, Value};
 use leveret_model::link::{IGNORE_CC, is_client_with};
 use leveret_model::{ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology};
 
-#[cfg(doc)]
-use crate::Protocol;
 use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
-use crate::config::{ConnectionConfig, Mechanism, Peer};
+use crate::config::{ConnectionSettings, Mechanism, Peer};
 use crate::confirms::Confirmation;
 use crate::connection::{
     self, ConnectionCore, LoginCredentials, LoginFailure, LoginProgress, Operations,
@@ -36,6 +35,7 @@ use crate::info::{
 };
 use crate::memory::IncompleteInput;
 use crate::output::Output;
+use crate::protocol::Protocol;
 use crate::publisher::message::Put;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
@@ -46,6 +46,7 @@ pub use crate::subscriber::FetchedMessage;
 pub use link::{Introduction, Login};
 #[doc(hidden)]
 pub use message::{DeliveredRun, PackedMessage};
+pub use renamed::InternalClient;
 pub use request::{Publish, Request, Response};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +74,12 @@ enum Phase {
 ///
 /// The first error closes the channel and discards all further requests; see
 /// [`error`](Self::error).
+#[doc(hidden)]
 #[derive(Debug)]
-pub struct InternalClient {
+pub struct LocalClient {
     client: ClientState,
     consumers: Consumers,
-    config: Arc<ConnectionConfig>,
+    config: Arc<ConnectionSettings>,
     phase: Phase,
     core: ConnectionCore,
     /// The reason of the alarm for which a publish waits.
@@ -99,8 +101,7 @@ pub struct InternalClient {
 
 /// The interface of a link. It has a second channel, and reopens a channel after an error. Its
 /// unread results count as bytes of the [`Output`], which the caller advances as it reads them.
-#[doc(hidden)]
-impl InternalClient {
+impl LocalClient {
     /// The highest channel number.
     pub const LINK_CHANNEL_MAX: u16 = 2;
 
@@ -118,7 +119,7 @@ impl InternalClient {
 
     /// Returns the settings of the connection.
     #[must_use]
-    pub fn config(&self) -> &ConnectionConfig {
+    pub fn config(&self) -> &ConnectionSettings {
         &self.config
     }
 
@@ -174,7 +175,7 @@ impl InternalClient {
     }
 }
 
-impl InternalClient {
+impl LocalClient {
     /// The number of the client's only channel, for [`Protocol::put`].
     pub const CHANNEL: u16 = 1;
 
@@ -448,14 +449,11 @@ impl InternalClient {
     }
 }
 
-/// The methods of [`Protocol`], which `renamed.rs` implements with them.
-impl InternalClient {
-    pub(crate) fn new(
-        id: ConnectionId,
-        config: Arc<ConnectionConfig>,
-        peer: Peer,
-        now: Timestamp,
-    ) -> Self {
+impl Protocol for LocalClient {
+    /// It has the messages, reply codes and error texts of that protocol.
+    const NAME: &'static str = "AMQP 0-9-1";
+
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         let user = peer.known.clone();
         let mut client = ClientState::new(id, peer);
         if let Some(user) = user {
@@ -482,7 +480,7 @@ impl InternalClient {
 
     /// Processes queued requests. Each change of phase ends the turn: the node takes its snapshot
     /// of the connection between turns, and needs the current one for the events that it emits.
-    pub(crate) fn receive<B: Broker>(
+    fn receive<B: Broker>(
         &mut self,
         _input: &[u8],
         now: Timestamp,
@@ -506,13 +504,7 @@ impl InternalClient {
         0
     }
 
-    pub(crate) fn event<B: Broker>(
-        &mut self,
-        event: Event,
-        now: Timestamp,
-        broker: &mut B,
-        _: &mut Output,
-    ) {
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
         let mut result = Ok(());
         match event {
             Event::Answer { answer: Answer::Noted, .. } => {
@@ -556,7 +548,7 @@ impl InternalClient {
         self.client.flush_settles(broker);
     }
 
-    pub(crate) fn put<B: Broker>(
+    fn put<B: Broker>(
         &mut self,
         channel: u16,
         put: &Put<'_>,
@@ -571,7 +563,7 @@ impl InternalClient {
         }
     }
 
-    pub(crate) fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         if self.phase != Phase::Running {
             return;
         }
@@ -586,7 +578,7 @@ impl InternalClient {
         }
     }
 
-    pub(crate) fn batch_end(&mut self, out: &mut Output) {
+    fn batch_end(&mut self, out: &mut Output) {
         for Lane { channel, responses, .. } in &mut self.lanes {
             if let Some(channel) = channel {
                 channel.flush_confirms(&mut self.client, responses);
@@ -595,15 +587,15 @@ impl InternalClient {
         self.count_sent(out);
     }
 
-    pub(crate) fn set_delivery_time(&mut self, now: Timestamp) {
+    fn set_delivery_time(&mut self, now: Timestamp) {
         self.delivery_time = now;
     }
 
-    pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
+    fn refresh_settings(&mut self, topology: &Topology) {
         self.consumers.refresh_settings(topology);
     }
 
-    pub(crate) fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         let Some(recipient) = self.consumers.recipient(delivery, self.delivery_time) else {
             return false;
         };
@@ -616,22 +608,22 @@ impl InternalClient {
         true
     }
 
-    pub(crate) fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
         self.consumers.tap(&self.client, delivery, watchers, broker);
     }
 
-    pub(crate) fn is_traced(&self, topology: &Topology) -> bool {
+    fn is_traced(&self, topology: &Topology) -> bool {
         self.client.is_traced(topology)
     }
 
-    pub(crate) fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         self.core.set_end(ConnectionEnd::SocketLost);
         self.release(now, broker);
         self.client.flush_settles(broker);
         self.phase = Phase::Closed;
     }
 
-    pub(crate) fn wants_read(&self) -> bool {
+    fn wants_read(&self) -> bool {
         match self.phase {
             Phase::Starting | Phase::Opening => true,
             Phase::Running => {
@@ -645,31 +637,31 @@ impl InternalClient {
     }
 
     /// Requests stay in their queue until they are processed, so none is consumed early.
-    pub(crate) fn has_deferred_input(&self) -> bool {
+    fn has_deferred_input(&self) -> bool {
         false
     }
 
     /// As for [`Self::has_deferred_input`].
-    pub(crate) fn has_buffered_input(&self) -> bool {
+    fn has_buffered_input(&self) -> bool {
         false
     }
 
-    pub(crate) fn incomplete_input(&self) -> IncompleteInput {
+    fn incomplete_input(&self) -> IncompleteInput {
         IncompleteInput::default()
     }
 
     /// The client's silence never counts against it: it has no heartbeats and no timeouts.
-    pub(crate) fn set_input_paused(&mut self, _paused: bool) {}
+    fn set_input_paused(&mut self, _paused: bool) {}
 
-    pub(crate) fn is_closed(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+    fn next_deadline(&self) -> Option<Timestamp> {
         self.core.next_deadline(&self.client).filter(|_| self.phase == Phase::Running)
     }
 
-    pub(crate) fn state(&self) -> ConnectionState {
+    fn state(&self) -> ConnectionState {
         match self.phase {
             Phase::Starting | Phase::LoggingIn => ConnectionState::Starting,
             Phase::Opening | Phase::Admitting => ConnectionState::Opening,
@@ -679,15 +671,15 @@ impl InternalClient {
         }
     }
 
-    pub(crate) fn end(&self) -> ConnectionEnd {
+    fn end(&self) -> ConnectionEnd {
         self.core.end()
     }
 
-    pub(crate) fn counters(&self) -> ConnectionCounters {
+    fn counters(&self) -> ConnectionCounters {
         self.client.counters()
     }
 
-    pub(crate) fn info(&self) -> ConnectionInfo {
+    fn info(&self) -> ConnectionInfo {
         let link = self.link.as_deref();
         let has_login = link.is_some_and(|link| link.login.is_some());
         let properties = link.map_or_else(client_properties, |link| link.client_properties.clone());
@@ -700,12 +692,12 @@ impl InternalClient {
         }
     }
 
-    pub(crate) fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let channels = self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut());
         channels.map(|channel| channel.info(&self.consumers)).collect()
     }
 
-    pub(crate) fn visit_subscribers<B: Broker>(
+    fn visit_subscribers<B: Broker>(
         &mut self,
         now: Timestamp,
         broker: &mut B,

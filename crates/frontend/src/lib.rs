@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Each protocol crate has an implementation, such as `leveret_protocol::Connection` for AMQP
-//! 0-9-1, and [`InternalClient`] is one for requests from within the process.
+//! 0-9-1, and `LocalClient` is one for requests from within the process.
 //! Messages are stored in AMQP 0-9-1 encoding; other protocols convert at the edge.
 //!
 //! An implementation of [`Protocol`] is built from these parts, so that permissions, limits, error
@@ -52,6 +52,8 @@ pub mod contract;
 #[doc(hidden)]
 pub mod declarer;
 mod deferred;
+#[doc(hidden)]
+pub mod environment;
 mod error;
 mod firehose;
 mod info;
@@ -85,13 +87,17 @@ pub use access::Access;
 pub use alarm::AlarmState;
 pub use broker::{Answer, Counts, Declared, Screening, Tap, TapEvent, Watchers};
 #[doc(hidden)]
-pub use broker::{NodeProcess, Unstored, UnstoredCause};
+pub use broker::{Unstored, UnstoredCause};
 pub use client::ClientState;
-pub use config::{ConnectionConfig, Mechanism, Peer};
+#[doc(hidden)]
+pub use config::ConnectionSettings;
+pub use config::{Mechanism, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
 #[doc(hidden)]
 pub use declarer::Declarer;
 pub use deferred::Deferred;
+#[doc(hidden)]
+pub use environment::NodeProcess;
 pub use error::{ChannelException, ErrorReply, PublishError, format_octets};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
@@ -100,6 +106,8 @@ pub use info::{
 #[doc(hidden)]
 pub use interceptors::{Interceptors, StampMode};
 pub use internal::InternalClient;
+#[doc(hidden)]
+pub use internal::LocalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
@@ -120,7 +128,7 @@ pub use publisher::route::{publish_copies, route_deferred_at};
 #[doc(hidden)]
 pub use publisher::staged::{StagedMessages, StagingFailure};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
-pub use renamed::{Broker, Call, CloseReason, Event, Protocol, route_deferred};
+pub use renamed::{Broker, Call, CloseReason, ConnectionConfig, Event, Protocol, route_deferred};
 pub use stats::{ChannelStats, ExchangeIndex};
 #[doc(hidden)]
 pub use subscriber::Subscriber;

@@ -1,5 +1,5 @@
 //! Fixed limits that apply to every client protocol, each with its reason. The configurable limits
-//! are in [`crate::ConnectionConfig`].
+//! are in `ConnectionSettings`.
 
 /// How long a connection that its client has closed waits for its commits, and for pending calls
 /// with input buffered behind them, in milliseconds. They are then abandoned.

@@ -43,7 +43,7 @@ pub fn admit_stored<B: Broker>(
     client: &ClientState,
     broker: &B,
 ) -> Result<(), StoredRefusal> {
-    let Some(ledger) = broker.object_ledger() else { return Ok(()) };
+    let Some(ledger) = broker.environment().objects.as_ref() else { return Ok(()) };
     let bounds = ledger.bounds(Kind::Object, &broker.topology());
     ledger.admit(&client.vhost, bytes, bounds)
 }
@@ -67,7 +67,7 @@ impl ObjectCharge {
     }
 
     fn of_kind<B: Broker>(kind: Kind, client: &ClientState, broker: &B) -> Self {
-        Self(broker.object_ledger().map(|ledger| {
+        Self(broker.environment().objects.as_ref().map(|ledger| {
             Box::new(Entry {
                 ledger: Arc::clone(ledger),
                 vhost: Arc::clone(&client.vhost),

@@ -14,7 +14,7 @@
 //!   `ClientState::budget` lasts and the `Output` has room for responses.
 //! - When the node asks for `incomplete_input`, after every read: `IncompleteInput::one`, or sums
 //!   that it keeps for interleaved messages; the node reserves that memory before it reads on.
-//! - When the client sends credentials: `Broker::identify` and `Login::start`, then
+//! - When the client sends credentials: `Report::Identified` and `Login::start`, then
 //!   `Login::advance` at once and with each answer; `Login::open` if the vhost comes in a later
 //!   frame.
 //! - When heartbeats are negotiated: `IdleTimer::new` with its intervals.
@@ -49,7 +49,7 @@ use leveret_model::view::streams::StreamClients;
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
-use crate::config::{ConnectionConfig, Peer};
+use crate::config::{ConnectionSettings, Peer};
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
@@ -73,7 +73,7 @@ pub trait Protocol: Sized {
     const NAME: &'static str;
 
     /// Creates the state machine for a client that has just connected.
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self;
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self;
 
     /// Processes client input and returns the number of bytes consumed.
     ///
@@ -169,7 +169,9 @@ pub trait Protocol: Sized {
 
     /// Returns the connection as an AMQP 1.0 container, if it is one. Its channels then stand for
     /// sessions or links, and are not listed.
-    fn container(&self) -> Option<&dyn Container>;
+    fn container(&self) -> Option<&dyn Container> {
+        None
+    }
 
     /// Returns the publishers and consumers of a protocol that addresses only streams.
     fn stream_clients(&self) -> StreamClients {

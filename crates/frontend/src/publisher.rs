@@ -18,7 +18,7 @@ use leveret_model::queue::lookup::Schedule;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
-use crate::broker::{Broker, Screening};
+use crate::broker::{Broker, Report, Screening};
 use crate::client::ClientState;
 use crate::confirms::{ConfirmTracker, Confirmation};
 use crate::error::PublishError;
@@ -49,7 +49,7 @@ pub trait PublishHooks {
         false
     }
 
-    /// Returns whether the publisher may set the [reserved header](Broker::reserved_header),
+    /// Returns whether the publisher may set the reserved header,
     /// because it is the broker that has chosen the value or its origin.
     #[doc(hidden)]
     fn is_trusted(&self) -> bool {
@@ -182,7 +182,7 @@ impl Publisher {
         message: &Message<'_>,
         context: &mut PublishContext<'_, B, H>,
     ) -> Result<(), Box<PublishError>> {
-        if context.broker.interceptors().is_some() {
+        if context.broker.environment().interceptors.get().is_some() {
             return self.publish_intercepted(message, context);
         }
         self.admit(message, context)
@@ -194,7 +194,7 @@ impl Publisher {
         message: &Message<'_>,
         context: &mut PublishContext<'_, B, H>,
     ) -> Result<(), Box<PublishError>> {
-        let Some(interceptors) = context.broker.interceptors() else {
+        let Some(interceptors) = context.broker.environment().interceptors.get() else {
             unreachable!("the caller has found interceptors");
         };
         let mut buffers = context.client.stamp_buffers.take().unwrap_or_default();
@@ -275,7 +275,7 @@ impl Publisher {
     ) -> u64 {
         let Some(route) = self.routes.find(address) else { return 0 };
         let targets = self.routes.targets(route);
-        if targets.is_empty() || broker.interceptors().is_some() {
+        if targets.is_empty() || broker.environment().interceptors.get().is_some() {
             return 0;
         }
         let limit = client.budget.run_length(targets.len());
@@ -405,7 +405,12 @@ impl Publisher {
             context.hooks.return_message(message.address, record);
         } else if is_unroutable {
             let ((exchange, _), cause) = (message.names(), screening.drop_cause());
-            context.broker.dropped_message(&context.client.vhost, exchange, record, cause);
+            context.broker.report(Report::Dropped {
+                vhost: &context.client.vhost,
+                exchange,
+                record,
+                cause,
+            });
         }
         let mut confirm = self.confirms.as_mut().map(|confirms| {
             let exchange = context.stats.current_exchange();

@@ -4,6 +4,7 @@
 //! its namesake there, so every function with such a bound accepts both.
 
 mod broker;
+mod config;
 mod forward;
 mod messages;
 mod protocol;
@@ -12,14 +13,12 @@ mod tests;
 
 use leveret_model::{NewRecord, Record, Routed, Timestamp};
 
-use crate::{ClientState, InternalClient, Screening, contract, route_deferred_at};
+use crate::{ClientState, Screening, contract, route_deferred_at};
 
-pub use broker::{Broker, ReleasedMethods};
+pub use broker::Broker;
+pub use config::ConnectionConfig;
 pub use messages::{Call, CloseReason, Event};
 pub use protocol::Protocol;
-
-// An internal client has the messages, reply codes and error texts of AMQP 0-9-1.
-crate::released_protocol!(InternalClient, "AMQP 0-9-1");
 
 /// Routes a staged message again at commit, because a stateful exchange deferred its decision
 /// ([`Screening::is_deferred`]). `stored` is the staged message and `record` the form in which it

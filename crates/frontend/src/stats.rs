@@ -8,7 +8,7 @@ use leveret_model::exchange::ExchangeCounters;
 use leveret_model::view::MessageStats;
 use leveret_model::{ChannelKey, Delivery, QueueId};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Report};
 use crate::client::ClientState;
 use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
@@ -226,7 +226,13 @@ impl ChannelStats {
     pub fn close<B: Broker>(&mut self, channel: ChannelKey, client: &ClientState, broker: &mut B) {
         if !self.exchanges.is_empty() {
             self.flush();
-            broker.publisher_closed(client, channel, &self.info());
+            broker.report(Report::PublisherClosed {
+                channel,
+                vhost: &client.vhost,
+                user: &client.user_name,
+                peer: &client.peer.address,
+                flows: &self.info(),
+            });
             // The channel may be in further snapshots, which must not count them again.
             self.exchanges.clear();
         }

@@ -29,6 +29,7 @@ use leveret_model::{
 
 use self::locks::LockCall;
 use crate::broker::{Answer, Broker, Call, Counts, Declared, Event, Unstored, UnstoredCause};
+use crate::environment::Environment;
 use crate::subscriber::DetachedLocks;
 
 #[doc(hidden)]
@@ -58,27 +59,15 @@ pub struct FakeNode {
     /// The number of invalid signatures.
     #[doc(hidden)]
     pub n_invalid_signatures: std::cell::Cell<u32>,
-    /// The result of [`Broker::supports_send_ids`].
-    #[doc(hidden)]
-    pub supports_send_ids: bool,
     /// Whether a commit finds its queues on other nodes.
     #[doc(hidden)]
     pub is_remote: bool,
-    /// The result of [`Broker::reserved_header`].
-    #[doc(hidden)]
-    pub reserved_header: Option<&'static str>,
-    /// The result of [`Broker::supports_queue_changes`].
-    #[doc(hidden)]
-    pub changes_queues: bool,
-    /// The result of [`Broker::queue_format`].
-    #[doc(hidden)]
-    pub queue_format: QueueFormat,
-    /// The result of [`Broker::is_overtaken`].
+    /// Whether every client counts as having left while its input had to wait.
     #[doc(hidden)]
     pub is_overtaken: bool,
-    /// The result of [`Broker::memory_budget`].
+    /// It starts at the highest feature level.
     #[doc(hidden)]
-    pub memory: Option<Arc<crate::memory::MemoryBudget>>,
+    pub environment: Environment,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -113,20 +102,19 @@ impl FakeNode {
     pub fn new(now: Timestamp) -> Self {
         let topology = Topology::new(TopologyConfig::default());
         let version = topology.routing_version();
+        let objects = Arc::default();
+        let environment = Environment::new(Arc::default(), None, Arc::clone(&objects));
+        environment.level.set(u8::MAX);
         let mut node = Self {
             now,
             defer: false,
             n_tapped: 0,
-            objects: Arc::default(),
+            objects,
+            environment,
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
-            supports_send_ids: true,
             is_remote: false,
-            reserved_header: None,
-            changes_queues: true,
-            queue_format: QueueFormat::V4,
             is_overtaken: false,
-            memory: None,
             topology,
             version,
             queues: BTreeMap::new(),

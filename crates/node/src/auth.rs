@@ -17,7 +17,6 @@ use leveret_engine::auth::{
 };
 use leveret_engine::view::{AMQP_0_9_1, BoxFuture, ProtocolLogins, family};
 use leveret_engine::{AuthError, PeerAddress, Timestamp, User};
-use leveret_frontend::Interceptors;
 use parking_lot::Mutex;
 use tracing::warn;
 
@@ -35,8 +34,6 @@ pub struct Authenticator {
     logins: Mutex<Logins>,
     chain: OnceLock<Chain>,
     tokens: OnceLock<Arc<dyn TokenValidator>>,
-    reserved_header: OnceLock<&'static str>,
-    interceptors: OnceLock<Interceptors>,
     passwords: Passwords,
     admission: Admission,
 }
@@ -155,8 +152,6 @@ impl Authenticator {
             logins: Mutex::new(Logins { failures_max: login_failures_max, ..Logins::default() }),
             chain: OnceLock::default(),
             tokens: OnceLock::default(),
-            reserved_header: OnceLock::default(),
-            interceptors: OnceLock::default(),
             passwords: Passwords::default(),
             admission: Admission::new(state, connection_max),
         })
@@ -286,28 +281,6 @@ impl Authenticator {
         let mut logins = self.logins.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
         logins.others.clear();
-    }
-
-    /// Lets only impersonators set this header, which names a sender. Only the first call counts.
-    #[doc(hidden)]
-    pub fn reserve_header(&self, name: &'static str) {
-        self.reserved_header.get_or_init(|| name);
-    }
-
-    #[inline]
-    pub(crate) fn reserved_header(&self) -> Option<&'static str> {
-        self.reserved_header.get().copied()
-    }
-
-    /// Stamps every published message from now on. Only the first call counts.
-    #[doc(hidden)]
-    pub fn set_interceptors(&self, interceptors: Interceptors) {
-        self.interceptors.get_or_init(|| interceptors);
-    }
-
-    #[inline]
-    pub(crate) fn interceptors(&self) -> Option<&Interceptors> {
-        self.interceptors.get()
     }
 
     /// Sets the maximum number of failed logins per address, user and minute; `None` is unlimited.

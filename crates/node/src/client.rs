@@ -20,7 +20,7 @@ use std::sync::Arc;
 use leveret_engine::auth::User;
 use leveret_engine::{Command, Timestamp};
 use leveret_frontend::contract::{Event, Protocol};
-use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
+use leveret_frontend::{ConnectionSettings, Mechanism, Peer};
 
 use self::commands::ClientCommands;
 use self::waiting_declares::WaitingDeclares;
@@ -117,13 +117,13 @@ impl ClientServices {
     }
 
     /// Returns the configuration for a new connection, with the cluster name in effect.
-    pub(crate) fn connection_config(&self) -> Arc<ConnectionConfig> {
+    pub(crate) fn connection_config(&self) -> Arc<ConnectionSettings> {
         self.config.get(&self.state)
     }
 
     /// Returns the configuration for a connection from `peer`. An authenticated peer within this
     /// process logs in by the EXTERNAL mechanism and has no heartbeats.
-    fn config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
+    fn config_for(&self, peer: &Peer) -> Arc<ConnectionSettings> {
         let mut config = self.connection_config();
         if peer.known.is_some() {
             let config = Arc::make_mut(&mut config);

@@ -24,8 +24,9 @@ use leveret_engine::{
     TopologyCommand, TraceSampler,
 };
 use leveret_frontend::contract::Protocol;
+use leveret_frontend::environment::Environment;
 use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
-use leveret_frontend::{ConnectionConfig, Counts, Peer};
+use leveret_frontend::{Counts, Peer};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
 pub use self::config::NodeConfig;
@@ -95,7 +96,7 @@ impl Node {
             name: config.name,
             topology: config.topology,
             peers: Peers::new(config.membership, config.metadata),
-            connection: config.connection,
+            connection: config.connection.into(),
             seed: config.seed,
             is_persistent: config.keeps_messages,
         });
@@ -192,8 +193,9 @@ impl Node {
     }
 
     delegate! { state:
-        /// Sets the configuration of the connections that are opened from now on.
-        pub fn set_connection_config(config: ConnectionConfig);
+        /// Returns the state that all client connections share.
+        #[doc(hidden)]
+        pub fn environment() -> &Environment;
         /// Returns the memory budget of large messages. It is unlimited until its limits are set.
         #[doc(hidden)]
         #[must_use]

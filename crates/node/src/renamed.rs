@@ -13,8 +13,8 @@ use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::{Command, QueueId, QueueMeta, Seq, Timestamp, TopologyCommand};
-use leveret_frontend::Put;
 use leveret_frontend::contract::Protocol;
+use leveret_frontend::{ConnectionConfig, Put};
 use leveret_store::MessageStore;
 
 use crate::{
@@ -91,6 +91,11 @@ pub type Taken = ClusterEventBatch;
 pub type Untold = PendingClusterEvent;
 
 impl Node {
+    /// Sets the configuration of the connections that are opened from now on.
+    pub fn set_connection_config(&self, config: ConnectionConfig) {
+        self.environment().set_settings(config.into());
+    }
+
     /// The old name of [`Node::propose_cluster_command`].
     #[deprecated(note = "renamed to `propose_cluster_command`")]
     pub fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {

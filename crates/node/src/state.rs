@@ -55,9 +55,10 @@ use leveret_engine::{
     Timestamp, Topology,
 };
 use leveret_frontend::contract::Event;
+use leveret_frontend::environment::{Environment, NodeProcess};
 use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
 use leveret_frontend::objects::ObjectLedger;
-use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
+use leveret_frontend::{ConnectionSettings, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -123,7 +124,7 @@ pub(crate) struct StateConfig {
     pub(crate) name: Arc<str>,
     pub(crate) topology: Topology,
     pub(crate) peers: Peers,
-    pub(crate) connection: ConnectionConfig,
+    pub(crate) connection: ConnectionSettings,
     pub(crate) seed: [u8; 32],
     /// Whether durable queues write their ops to the journal.
     pub(crate) is_persistent: bool,
@@ -136,7 +137,7 @@ pub(crate) struct NodeState {
     peers: Arc<Peers>,
     queues: QueueTable,
     exchanges: ExchangeTable,
-    memory: Arc<MemoryBudget>,
+    environment: Environment,
     memory_grants: MemoryGrants,
     huge_turns: HugeTurns,
     upload_slots: Arc<MemoryBudget>,
@@ -168,7 +169,6 @@ pub(crate) struct NodeState {
     disk: DiskProgress,
     /// Written under the lock of the peer acknowledgements, and read without it.
     is_synced: AtomicBool,
-    connection_config: Mutex<Arc<ConnectionConfig>>,
     random: Mutex<StdRng>,
     dispatcher: OnceLock<Weak<dyn DrainTurn>>,
 }
@@ -181,8 +181,12 @@ impl NodeState {
         if let Some(me) = membership {
             topology.init_transient_ids(me.incarnation.0 as u32);
         }
-        let memory = Arc::<MemoryBudget>::default();
-        peers.send_queues().set_memory(&memory);
+        let process =
+            membership.map(|me| NodeProcess { node: me.node.0, incarnation: me.incarnation.0 });
+        let objects = Arc::default();
+        let environment = Environment::new(peers.client_level(), process, Arc::clone(&objects));
+        environment.set_settings(connection);
+        peers.send_queues().set_memory(&environment.memory);
         Arc::new(Self {
             name,
             blocking_runner: OnceLock::new(),
@@ -194,12 +198,12 @@ impl NodeState {
             peers: Arc::new(peers),
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
-            memory,
+            environment,
             memory_grants: MemoryGrants::default(),
             huge_turns: HugeTurns::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
-            objects: Arc::default(),
+            objects,
             journal: Arc::default(),
             letters: LetterTracker::default(),
             letter_throttle: LetterThrottle::default(),
@@ -216,7 +220,6 @@ impl NodeState {
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
             is_synced: AtomicBool::new(false),
-            connection_config: Mutex::new(Arc::new(connection)),
             random: Mutex::new(StdRng::from_seed(seed)),
             dispatcher: OnceLock::new(),
         })
@@ -240,17 +243,23 @@ impl NodeState {
         &self.peers
     }
 
+    /// Returns the state that all client connections share.
+    #[inline]
+    pub(crate) fn environment(&self) -> &Environment {
+        &self.environment
+    }
+
     /// Returns the memory budget of large messages.
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
-        &self.memory
+        &self.environment.memory
     }
 
     /// Sets the limits of the memory budget, and those that follow from them.
     pub(crate) fn set_memory_limits(&self, limits: MemoryLimits) {
         /// The divisor of the budget's total that gives the memory for small incomplete messages.
         const UPLOAD_SLOTS_SHARE: usize = 4;
-        self.memory.set_limits(limits);
+        self.environment.memory.set_limits(limits);
         let slots = MemoryLimits::new(limits.total / UPLOAD_SLOTS_SHARE, 0);
         self.upload_slots.set_limits(slots);
     }
@@ -523,7 +532,7 @@ impl NodeState {
 
     /// Returns the default ack timeout in milliseconds. Queue arguments and policies override it.
     pub(crate) fn consumer_timeout_ms(&self) -> Option<u64> {
-        self.connection_config.lock().consumer_timeout_ms
+        self.environment.settings().consumer_timeout_ms
     }
 
     #[inline]
@@ -671,16 +680,6 @@ impl NodeState {
             self.note_interruption();
         }
         self.lease.renew(until, delivers_until, now)
-    }
-
-    /// Returns the configuration for new connections.
-    pub(crate) fn connection_config(&self) -> Arc<ConnectionConfig> {
-        Arc::clone(&self.connection_config.lock())
-    }
-
-    /// Sets the configuration for new connections.
-    pub(crate) fn set_connection_config(&self, config: ConnectionConfig) {
-        *self.connection_config.lock() = Arc::new(config);
     }
 }
 

@@ -4,14 +4,14 @@
 use leveret_codec::TableView;
 
 use super::LoginCredentials;
-use crate::config::{ConnectionConfig, Mechanism, Peer};
+use crate::config::{ConnectionSettings, Mechanism, Peer};
 
 /// The name of the mechanism without credentials, which AMQP 0-9-1 does not offer.
 #[doc(hidden)]
 pub const ANONYMOUS: &str = "ANONYMOUS";
 
 /// Returns the mechanisms for a peer, in order of preference. EXTERNAL needs a certificate.
-pub fn offered(config: &ConnectionConfig, peer: &Peer) -> impl Iterator<Item = Mechanism> {
+pub fn offered(config: &ConnectionSettings, peer: &Peer) -> impl Iterator<Item = Mechanism> {
     let has_certificate = peer.certificate_name.is_some();
     let all = config.mechanisms.iter().copied();
     all.filter(move |mechanism| has_certificate || *mechanism != Mechanism::External)

@@ -1,4 +1,4 @@
-//! An open channel of an [`InternalClient`](super::InternalClient), which maps requests onto its
+//! An open channel of a [`LocalClient`](super::LocalClient), which maps requests onto its
 //! [`Publisher`], [`Subscriber`] and [`Declarer`].
 
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use leveret_model::{
 use super::message::PackedMessage;
 use super::request::{Publish, Request, Response};
 use super::responses::{OVERHEAD_BYTES, Responses};
-use crate::broker::{Answer, Broker, Call};
+use crate::broker::{Answer, Broker, Call, Report};
 use crate::client::ClientState;
 use crate::declarer::{Declarer, Step};
 use crate::error::{ChannelException, ErrorReply};
@@ -353,13 +353,13 @@ impl Channel {
     /// Logs the error that closes the channel.
     pub(super) fn log<B: Broker>(&self, reply: &ErrorReply, client: &ClientState, broker: &mut B) {
         let (user, vhost, channel) = (&*client.user_name, &*client.vhost, self.key.number);
-        broker.channel_failed(&ChannelException {
+        broker.report(Report::ChannelFailed(&ChannelException {
             user,
             vhost,
             channel,
             method: self.method,
             reply,
-        });
+        }));
     }
 
     /// Requeues the unacknowledged messages and tells the node that the channel is gone. Its

@@ -1,4 +1,4 @@
-//! The requests and results of one channel number of an [`InternalClient`](super::InternalClient).
+//! The requests and results of one channel number of a [`LocalClient`](super::LocalClient).
 //! They outlast the channel.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! The settings with which an [`InternalClient`](super::InternalClient) serves a link.
+//! The settings with which a [`LocalClient`](super::LocalClient) serves a link.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The messages that a link exchanges with its [`InternalClient`](super::InternalClient).
+//! The messages that a link exchanges with its [`LocalClient`](super::LocalClient).
 //!
 //! This is on the hot path. Both directions share their buffers instead of copying them.
 

@@ -1,4 +1,4 @@
-//! The requests and responses of an [`InternalClient`](super::InternalClient).
+//! The requests and responses of a [`LocalClient`](super::LocalClient).
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use leveret_model::Settlement;
 
 use super::message::{DeliveredRun, PackedMessage};
 use super::responses::OVERHEAD_BYTES;
-use crate::config::ConnectionConfig;
+use crate::config::ConnectionSettings;
 use crate::declarer::{Binding, TopologyReply, TopologyRequest};
 use crate::error::{ErrorReply, format_octets};
 use crate::publisher::message::check_body_size;
@@ -101,7 +101,7 @@ impl Request {
 
     /// Applies the size limits that an AMQP client is subject to. The properties must fit in one
     /// frame, or the message could not be delivered to AMQP consumers; a link checks that itself.
-    pub(super) fn check_size(&self, config: &ConnectionConfig) -> Result<(), ErrorReply> {
+    pub(super) fn check_size(&self, config: &ConnectionSettings) -> Result<(), ErrorReply> {
         let body_bytes = match self {
             Self::Publish(publish) => {
                 check_properties_size(&publish.properties, config.frame_max as usize)?;

@@ -22,7 +22,7 @@ const ID: ConnectionId = ConnectionId(1);
 /// A client of the user `u`, and a node with the queue `q`.
 struct Fixture {
     node: FakeNode,
-    client: InternalClient,
+    client: LocalClient,
     out: Output,
 }
 
@@ -57,14 +57,14 @@ fn message(exchange: &str, key: &str) -> Publish {
 }
 
 impl Fixture {
-    fn unopened(config: ConnectionConfig, adjust: impl FnOnce(&mut User)) -> Self {
+    fn unopened(config: ConnectionSettings, adjust: impl FnOnce(&mut User)) -> Self {
         let mut node = FakeNode::new(NOW);
         let spec = UserSpec { name: "u".into(), password: None, tags: Vec::new() };
         node.apply(&Command::PutUser(spec)).unwrap();
         let mut user = User::clone(node.topology().user("u").unwrap());
         adjust(&mut user);
         let peer = Peer { known: Some(Arc::new(user)), ..Peer::default() };
-        let client = InternalClient::new(ID, Arc::new(config), peer, NOW);
+        let client = LocalClient::new(ID, Arc::new(config), peer, NOW);
         let mut fixture = Self { node, client, out: Output::new() };
         fixture.permit(".*", ".*");
         fixture.queue("q", &[]);
@@ -72,7 +72,7 @@ impl Fixture {
     }
 
     fn new() -> Self {
-        Self::unopened(ConnectionConfig::default(), |_| ()).opened()
+        Self::unopened(ConnectionSettings::default(), |_| ()).opened()
     }
 
     fn opened(mut self) -> Self {
@@ -179,7 +179,7 @@ impl Fixture {
 
     fn put(&mut self, queue: QueueId, properties: &[u8]) -> String {
         let put = Put { queue, address: &encode_address(b"old", b"key"), properties, body: b"put" };
-        self.client.put(InternalClient::CHANNEL, &put, NOW, &mut self.node, &mut self.out);
+        self.client.put(LocalClient::CHANNEL, &put, NOW, &mut self.node, &mut self.out);
         self.client.batch_end(&mut self.out);
         self.results()
     }
@@ -255,7 +255,7 @@ fn user_id_may_be_the_own_name_or_any_name_for_an_impersonator() {
     let with_user_id = |name| Publish { properties: property(USER_ID, name), ..message("", "q") };
     assert_eq!(Fixture::new().publish(with_user_id("u")), "ack1");
     let tag = |user: &mut User| user.tags.push("impersonator".into());
-    let mut f = Fixture::unopened(ConnectionConfig::default(), tag).opened();
+    let mut f = Fixture::unopened(ConnectionSettings::default(), tag).opened();
     assert_eq!(f.publish(with_user_id("other")), "ack1");
 }
 
@@ -270,8 +270,8 @@ fn reserved_header_is_removed_unless_an_impersonator_sets_it() {
         [(None, "", 3), (Some("sender"), "administrator", 1), (Some("sender"), "impersonator", 3)]
     {
         let tag = |user: &mut User| user.tags.push(tag.into());
-        let mut f = Fixture::unopened(ConnectionConfig::default(), tag).opened();
-        f.node.reserved_header = reserved;
+        let mut f = Fixture::unopened(ConnectionSettings::default(), tag).opened();
+        f.node.environment.reserved_header = reserved.map(Into::into).unwrap_or_default();
         // The second message has a cached route.
         for confirm in ["ack1", "ack2"] {
             assert_eq!(
@@ -291,7 +291,7 @@ fn reserved_header_is_removed_unless_an_impersonator_sets_it() {
 #[test]
 fn reserved_header_is_removed_from_a_direct_reply() {
     let mut f = Fixture::new();
-    f.node.reserved_header = Some("sender");
+    f.node.environment.reserved_header = "sender".into();
     let token = f.node.open_reply(ChannelKey::default());
     let address = format!("{}{token}", crate::REPLY_PREFIX);
     f.client
@@ -362,7 +362,7 @@ fn size_limits_apply_to_body_and_properties() {
     let size = BODY_BY_REFERENCE;
     let limited = || {
         let (max_message_size, frame_max) = (size as u64, 4096);
-        let config = ConnectionConfig { max_message_size, frame_max, ..Default::default() };
+        let config = ConnectionSettings { max_message_size, frame_max, ..Default::default() };
         Fixture::unopened(config, |_| ()).opened()
     };
     let sized = |n| Publish { body: vec![7; n].into(), ..message("", "q") };
@@ -494,7 +494,7 @@ fn get_needs_a_readable_queue_that_is_not_a_stream() {
 
 #[test]
 fn open_checks_the_vhost_and_the_limits() {
-    let unopened = || Fixture::unopened(ConnectionConfig::default(), |_| ());
+    let unopened = || Fixture::unopened(ConnectionSettings::default(), |_| ());
     assert_eq!(unopened().open("missing"), "530 NOT_ALLOWED - vhost missing not found");
     let (vhost, user, value) = (Arc::<str>::from("/"), Arc::<str>::from("u"), Some(0));
     for (command, expected) in [
@@ -514,7 +514,7 @@ fn open_checks_the_vhost_and_the_limits() {
 
 #[test]
 fn requests_wait_for_a_deferred_answer() {
-    let mut f = Fixture::unopened(ConnectionConfig::default(), |_| ());
+    let mut f = Fixture::unopened(ConnectionSettings::default(), |_| ());
     f.node.defer = true;
     assert_eq!(f.open("/"), "");
     f.client.submit(Request::Publish(message("", "q")));
@@ -556,7 +556,7 @@ fn expired_token_closes_the_connection() {
     let expiry = NOW.plus(1000);
     let grant = Arc::new(Grant::from_scopes(["read:*/*"], Some(expiry)).0);
     let mut f =
-        Fixture::unopened(ConnectionConfig::default(), |user| user.grant = Some(grant)).opened();
+        Fixture::unopened(ConnectionSettings::default(), |user| user.grant = Some(grant)).opened();
     assert_eq!(f.client.next_deadline(), Some(expiry));
     f.client.tick(NOW, &mut f.node, &mut f.out);
     assert_eq!(f.results(), "");

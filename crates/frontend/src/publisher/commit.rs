@@ -26,7 +26,7 @@ use super::message::message_ttl;
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::route::{publish_copies, route_deferred_at};
 use super::staged::{StagedMessages, StagedRoute};
-use crate::broker::{Broker, Screening};
+use crate::broker::{Broker, Report, Screening};
 use crate::client::ClientState;
 use crate::stats::ExchangeIndex;
 
@@ -202,7 +202,7 @@ impl Commit {
         assert!(self.refusal.is_none() && self.n_answered == self.demands.len(), "it is unchecked");
         let mut messages = std::mem::take(&mut self.messages);
         messages.skip_disabled_queues(&broker.topology());
-        let is_admitted = broker.queue_format() >= QueueFormat::V4;
+        let is_admitted = broker.environment().level.queue_format() >= QueueFormat::V4;
         // A duplicate shares the fate of its original, which may be refused.
         self.is_certain = is_admitted && messages.iter().all(|(_, route)| !route.is_deferred);
         let mut current = None;
@@ -306,7 +306,12 @@ fn publish_one<B: Broker>(
         None => n_queues == 0 && !route.mandatory,
     };
     if is_dropped {
-        broker.dropped_message(&client.vhost, stored.exchange(), &record, screening.drop_cause());
+        broker.report(Report::Dropped {
+            vhost: &client.vhost,
+            exchange: stored.exchange(),
+            record: &record,
+            cause: screening.drop_cause(),
+        });
     }
     let n_answers = screening.n_answers(n_queues);
     let mut confirm = (n_answers > 0).then(|| hooks.register(&record, n_answers));

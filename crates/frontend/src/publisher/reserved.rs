@@ -1,4 +1,4 @@
-//! The [reserved header](Broker::reserved_header), in which the broker names a message's sender.
+//! The reserved header, in which the broker names a message's sender.
 //!
 //! Like `user-id`, only an impersonator may choose its value. It is removed rather than refused, so
 //! that a consumer can still publish a message with the headers that it has received.
@@ -20,7 +20,7 @@ pub(crate) fn is_claimed(
     client: &ClientState,
     broker: &impl Broker,
 ) -> bool {
-    let Some(name) = broker.reserved_header() else { return false };
+    let Some(name) = broker.environment().reserved_header.get() else { return false };
     headers.fields().map_while(Result::ok).any(|field| field.key == name.as_bytes())
         && !client.user.as_ref().is_some_and(|user| user.may_impersonate())
 }
@@ -47,7 +47,7 @@ pub(crate) fn without_claim(
 
 /// Returns the other fields of `headers`.
 fn without(headers: TableView<'_>, broker: &impl Broker) -> Vec<u8> {
-    let name = broker.reserved_header().map(str::as_bytes);
+    let name = broker.environment().reserved_header.get().map(|name| name.as_bytes());
     let mut others = Vec::new();
     let mut writer = TableWriter::new(&mut others);
     for field in headers.fields().map_while(Result::ok).filter(|field| Some(field.key) != name) {

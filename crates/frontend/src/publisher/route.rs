@@ -19,7 +19,7 @@ use super::{
     CheckedProperties, PublishContext, PublishHooks, Publisher, Staged, TopicKeys, route_key,
 };
 use crate::access::Access;
-use crate::broker::{Broker, Screening, Watchers};
+use crate::broker::{Broker, Report, Screening, Watchers};
 use crate::client::{ClientState, Scratch};
 use crate::error::PublishError;
 use crate::route_cache::RouteCache;
@@ -226,7 +226,12 @@ impl Publisher {
             self.note_outcome(PublishOutcome::Rejected { queue: None, reason });
         } else if !message.mandatory {
             let (vhost, exchange) = (&context.client.vhost, message.names().0);
-            context.broker.dropped_message(vhost, exchange, record, DropCause::Refused);
+            context.broker.report(Report::Dropped {
+                vhost,
+                exchange,
+                record,
+                cause: DropCause::Refused,
+            });
         }
     }
 
@@ -255,7 +260,12 @@ impl Publisher {
         if !is_sent {
             context.stats.count(context.client, |counters| counters.drop_unroutable += 1);
             let vhost = &context.client.vhost;
-            context.broker.dropped_message(vhost, b"", &record, DropCause::Unroutable);
+            context.broker.report(Report::Dropped {
+                vhost,
+                exchange: b"",
+                record: &record,
+                cause: DropCause::Unroutable,
+            });
         }
         if let Some(confirms) = &mut self.confirms {
             confirms.register(context.stats.current_exchange(), 0);

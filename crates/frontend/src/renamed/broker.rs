@@ -1,13 +1,12 @@
 //! The released [`Broker`] trait, and its adapters to and from [`contract::Broker`].
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Waker;
 
 use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::ExchangeCounters;
-use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
@@ -20,13 +19,9 @@ use leveret_model::{
 use super::Call;
 #[cfg(doc)]
 use super::Event;
-use crate::interceptors::Interceptors;
-use crate::memory::MemoryBudget;
-use crate::objects::ObjectLedger;
-use crate::{
-    Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
-    contract, forward_methods,
-};
+use crate::broker::{ReleasedMethods, Report, SocketFacts};
+use crate::environment::Environment;
+use crate::{Answer, ChannelException, NodeProcess, Screening, Tap, contract, forward_methods};
 
 /// The node's interface to one connection. No method blocks.
 ///
@@ -88,13 +83,6 @@ pub trait Broker {
     ) -> Result<(), AuthError> {
         Ok(())
     }
-
-    /// Names the connection's protocol with its version, such as `Web STOMP 1.2`, in place of
-    /// [`Protocol::NAME`](crate::Protocol::NAME), and makes `info` known before the turn ends. Call
-    /// it before [`authenticate`](Broker::authenticate), so that the login is counted and reported
-    /// under that name. Only the first name has an effect.
-    #[doc(hidden)]
-    fn identify(&mut self, _protocol: &'static str, _info: ConnectionInfo) {}
 
     /// Returns a waker that sends [`Answer::Noted`] to `channel`. The default suits a node without
     /// external backends, whose futures are always ready.
@@ -169,18 +157,6 @@ pub trait Broker {
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
-    /// Like [`dropped`](Broker::dropped), which it calls by default, with the message itself.
-    #[doc(hidden)]
-    fn dropped_message(
-        &mut self,
-        vhost: &Arc<str>,
-        exchange: &[u8],
-        _record: &NewRecord<'_>,
-        cause: DropCause,
-    ) {
-        self.dropped(vhost, exchange, cause);
-    }
-
     /// Reports that an error has closed a channel, for the log.
     fn channel_failed(&mut self, _exception: &ChannelException<'_>) {}
 
@@ -197,10 +173,6 @@ pub trait Broker {
     fn tail(&self, _vhost: &Vhost, _routed: &Routed, _record: &NewRecord<'_>) -> bool {
         false
     }
-
-    /// Reports the final counters of a closing channel that has published.
-    #[doc(hidden)]
-    fn publisher_closed(&mut self, _client: &ClientState, _channel: ChannelKey, _: &FlowsInfo) {}
 
     /// Returns the sampler that selects the distributed traces to record. Lock-free.
     fn followed(&self) -> TraceSampler;
@@ -232,40 +204,32 @@ pub trait Broker {
     }
 
     #[doc(hidden)]
-    fn reserved_header(&self) -> Option<&'static str> {
-        None
+    fn environment(&self) -> &Environment {
+        static DEFAULT: LazyLock<Environment> = LazyLock::new(Environment::default);
+        &DEFAULT
+    }
+
+    /// Passes a report to its released method, if it has one.
+    #[doc(hidden)]
+    fn report(&mut self, report: Report<'_>) {
+        match report {
+            Report::Dropped { vhost, exchange, cause, .. } => self.dropped(vhost, exchange, cause),
+            Report::VisibilityTimeouts(n) => self.count_visibility_timeouts(n),
+            Report::ChannelFailed(exception) => self.channel_failed(exception),
+            Report::Firehose(tap) => self.tap(tap),
+            Report::Span(context, tap) => self.follow(context, tap),
+            _ => {}
+        }
     }
 
     #[doc(hidden)]
-    fn interceptors(&self) -> Option<&Interceptors> {
-        None
-    }
-
-    /// Returns whether messages may have extension sections, which is from feature level 2 on.
-    #[doc(hidden)]
-    fn supports_sections(&self) -> bool {
-        false
-    }
-
-    /// Returns whether queues can be changed in place, which is from feature level 3 on.
-    #[doc(hidden)]
-    fn supports_queue_changes(&self) -> bool {
-        false
-    }
-
-    #[doc(hidden)]
-    fn queue_format(&self) -> QueueFormat {
-        QueueFormat::Legacy
+    fn socket(&self) -> SocketFacts {
+        SocketFacts::default()
     }
 
     #[doc(hidden)]
     fn input_time(&self) -> Option<Timestamp> {
         None
-    }
-
-    #[doc(hidden)]
-    fn is_overtaken(&self) -> bool {
-        false
     }
 
     #[doc(hidden)]
@@ -283,17 +247,6 @@ pub trait Broker {
         false
     }
 
-    #[doc(hidden)]
-    fn supports_send_ids(&self) -> bool {
-        false
-    }
-
-    /// Returns the identity of this process in its cluster, or `None` on a standalone broker.
-    #[doc(hidden)]
-    fn process(&self) -> Option<NodeProcess> {
-        None
-    }
-
     /// Returns whether a process is a live member of this node's cluster.
     #[doc(hidden)]
     fn is_running(&self, _process: NodeProcess) -> bool {
@@ -305,12 +258,6 @@ pub trait Broker {
     #[doc(hidden)]
     fn queue_nodes(&self, _queue: QueueId) -> Vec<Arc<str>> {
         Vec::new()
-    }
-
-    /// Returns the port that the client has connected to, or 0 for a client within the process.
-    #[doc(hidden)]
-    fn local_port(&self) -> u16 {
-        0
     }
 
     /// Reports, for the metrics, that `n` deliveries have exceeded their visibility timeout.
@@ -348,26 +295,11 @@ pub trait Broker {
     /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];
 
-    /// Returns the totals of what the node's clients have created, if it counts that.
-    #[doc(hidden)]
-    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
-        None
-    }
-
-    #[doc(hidden)]
-    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
-        None
-    }
-
     /// Returns the body bytes of a queue's ready messages, if this node has the queue.
     #[doc(hidden)]
     fn ready_bytes(&self, _queue: QueueId) -> Option<u64> {
         None
     }
-
-    /// Reports that a connection has discarded `n` deliveries because its client is too slow.
-    #[doc(hidden)]
-    fn count_skipped(&mut self, _queue: QueueId, _n: u64) {}
 
     /// Returns a consumer id that has never been used.
     fn next_consumer_id(&mut self) -> ConsumerId;
@@ -379,24 +311,6 @@ pub trait Broker {
     }
 }
 
-/// The released methods that the product never calls, and that cannot be derived from the others.
-/// Only a protocol that implements the released trait reaches them.
-#[doc(hidden)]
-pub trait ReleasedMethods {
-    /// [`Broker::log_in`].
-    fn released_log_in(
-        &self,
-        login: &LoginRequest<'_>,
-        now: Timestamp,
-    ) -> Result<Arc<User>, AuthError>;
-
-    /// [`Broker::pass`].
-    fn released_pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision;
-
-    /// [`Broker::dropped`].
-    fn released_dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause);
-}
-
 /// Forwards the methods that are equal in both traits.
 macro_rules! forward_shared_methods {
     (|$this:ident| $target:expr) => {
@@ -405,7 +319,9 @@ macro_rules! forward_shared_methods {
             fn topology(&Self) -> Self::Guard<'_>;
             fn screen_signature(&Self, login: &LoginRequest<'_>, is_valid: bool, now: Timestamp)
                 -> Result<(), AuthError>;
-            fn identify(&mut Self, protocol: &'static str, info: ConnectionInfo);
+            fn environment(&Self) -> &Environment;
+            fn report(&mut Self, report: Report<'_>);
+            fn socket(&Self) -> SocketFacts;
             fn waker(&Self, channel: ChannelKey) -> Waker;
             fn routing_version(&Self) -> u64;
             fn route_versions(&Self) -> Option<&RouteVersions>;
@@ -421,50 +337,26 @@ macro_rules! forward_shared_methods {
                 -> RouteDecision;
             fn track(&mut Self, ticket: u64, n_queues: usize, confirm: Option<(ChannelKey, u64)>)
                 -> Option<(ChannelKey, u64)>;
-            fn dropped_message(
-                &mut Self,
-                vhost: &Arc<str>,
-                exchange: &[u8],
-                record: &NewRecord<'_>,
-                cause: DropCause
-            );
-            fn channel_failed(&mut Self, exception: &ChannelException<'_>);
             fn exchange_counters(&Self, vhost: &Arc<str>, exchange: &Exchange)
                 -> Arc<ExchangeCounters>;
-            fn tap(&mut Self, tap: &Tap<'_>);
             fn tail(&Self, vhost: &Vhost, routed: &Routed, record: &NewRecord<'_>) -> bool;
-            fn publisher_closed(&mut Self, of: &ClientState, key: ChannelKey, flows: &FlowsInfo);
             fn followed(&Self) -> TraceSampler;
-            fn follow(&mut Self, context: TraceContext, tap: &Tap<'_>);
             fn settle(&mut Self, queue: QueueId, settle: Settle);
             fn supports_annotations(&Self) -> bool;
             fn annotate(&mut Self, queue: QueueId, position: Seq, annotation: Annotation);
             fn rest(&mut Self, queue: QueueId, consumer: ConsumerId, ms: u64);
             fn is_shutting_down(&Self) -> bool;
-            fn supports_sections(&Self) -> bool;
-            fn supports_send_ids(&Self) -> bool;
-            fn queue_format(&Self) -> QueueFormat;
             fn input_time(&Self) -> Option<Timestamp>;
-            fn is_overtaken(&Self) -> bool;
             fn check_room(&mut Self, channel: ChannelKey, queue: QueueId, demand: Demand)
                 -> Option<Result<Found, LookupError>>;
             fn is_in_local_log(&mut Self, queue: QueueId) -> bool;
-            fn supports_queue_changes(&Self) -> bool;
-            fn reserved_header(&Self) -> Option<&'static str>;
-            fn interceptors(&Self) -> Option<&Interceptors>;
-            fn process(&Self) -> Option<NodeProcess>;
             fn is_running(&Self, process: NodeProcess) -> bool;
             fn queue_nodes(&Self, queue: QueueId) -> Vec<Arc<str>>;
-            fn local_port(&Self) -> u16;
-            fn count_visibility_timeouts(&mut Self, n: u64);
             fn reply(&mut Self, token: &str, record: &NewRecord<'_>) -> bool;
             fn reply_alive(&Self, token: &str) -> bool;
             fn open_reply(&mut Self, channel: ChannelKey) -> Arc<str>;
             fn close_reply(&mut Self, channel: ChannelKey);
-            fn object_ledger(&Self) -> Option<&Arc<ObjectLedger>>;
-            fn memory_budget(&Self) -> Option<&Arc<MemoryBudget>>;
             fn ready_bytes(&Self, queue: QueueId) -> Option<u64>;
-            fn count_skipped(&mut Self, queue: QueueId, n: u64);
             fn random(&mut Self) -> [u8; 16];
             fn next_consumer_id(&mut Self) -> ConsumerId;
         }
@@ -558,6 +450,22 @@ impl<B: contract::Broker> Broker for AsReleased<'_, B> {
 
     fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
         self.0.released_dropped(vhost, exchange, cause);
+    }
+
+    fn count_visibility_timeouts(&mut self, n: u64) {
+        self.0.report(Report::VisibilityTimeouts(n));
+    }
+
+    fn channel_failed(&mut self, exception: &ChannelException<'_>) {
+        self.0.report(Report::ChannelFailed(exception));
+    }
+
+    fn tap(&mut self, tap: &Tap<'_>) {
+        self.0.report(Report::Firehose(tap));
+    }
+
+    fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {
+        self.0.report(Report::Span(context, tap));
     }
 
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {

@@ -28,14 +28,13 @@ macro_rules! forward_methods {
     };
 }
 
-/// Forwards the methods that are equal in both `Protocol` traits, to the inherent methods or to the
-/// trait in a bound.
+/// Forwards the methods that are equal in both `Protocol` traits.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! forward_protocol_methods {
-    () => {
+    (|$this:ident| $target:expr) => {
         $crate::forward_methods! {
-            |this| this;
+            |$this| $target;
             fn batch_end(&mut Self, out: &mut Output);
             fn set_delivery_time(&mut Self, now: Timestamp);
             fn refresh_settings(&mut Self, topology: &Topology);
@@ -57,16 +56,16 @@ macro_rules! forward_protocol_methods {
     };
 }
 
-/// Implements the released `Protocol`, and with it the product's, for a released type that has the
-/// product's methods as inherent ones. The node reaches those without any conversion.
+/// Implements the released `Protocol` for a tuple struct around one of the product's protocols.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! released_protocol {
-    ($type:ty, $name:expr) => {
+    ($type:ty, $inner:ty) => {
         const _: () = {
             use std::sync::Arc;
 
             use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
+            use $crate::contract::Protocol as _;
             use $crate::subscriber::{SubscribeContext, Subscriber};
             use $crate::{
                 Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -75,7 +74,7 @@ macro_rules! released_protocol {
 
             #[deny(clippy::missing_trait_methods)]
             impl $crate::Protocol for $type {
-                const NAME: &'static str = $name;
+                const NAME: &'static str = <$inner>::NAME;
 
                 fn new(
                     id: ConnectionId,
@@ -83,7 +82,16 @@ macro_rules! released_protocol {
                     peer: Peer,
                     now: Timestamp,
                 ) -> Self {
-                    Self::new(id, config, peer, now)
+                    Self::current_new(id, Arc::new(Arc::unwrap_or_clone(config).into()), peer, now)
+                }
+
+                fn current_new(
+                    id: ConnectionId,
+                    settings: Arc<$crate::ConnectionSettings>,
+                    peer: Peer,
+                    now: Timestamp,
+                ) -> Self {
+                    Self(<$inner>::new(id, settings, peer, now))
                 }
 
                 fn event<B: Broker>(
@@ -93,13 +101,13 @@ macro_rules! released_protocol {
                     broker: &mut B,
                     out: &mut Output,
                 ) {
-                    self.event(contract::Event::from(event), now, broker, out);
+                    self.0.event(contract::Event::from(event), now, broker, out);
                 }
 
-                $crate::forward_protocol_methods!();
+                $crate::forward_protocol_methods!(|this| this.0);
 
                 $crate::forward_methods! {
-                    |this| this;
+                    |this| this.0;
                     fn receive<B: Broker>(
                         &mut Self, input: &[u8], now: Timestamp, broker: &mut B, out: &mut Output
                     ) -> usize;

@@ -10,7 +10,7 @@ use crate::memory::IncompleteInput;
 use crate::subscriber::{SubscribeContext, Subscriber};
 use crate::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Container, Output, Peer, Put, Watchers, contract,
+    ConnectionSettings, ConnectionState, Output, Peer, Put, Watchers, contract,
 };
 
 /// The server side of one client connection, as a state machine without IO.
@@ -140,6 +140,16 @@ pub trait Protocol: Sized {
     // for the methods above.
 
     #[doc(hidden)]
+    fn current_new(
+        id: ConnectionId,
+        settings: Arc<ConnectionSettings>,
+        peer: Peer,
+        now: Timestamp,
+    ) -> Self {
+        Self::new(id, Arc::new(Arc::unwrap_or_clone(settings).into()), peer, now)
+    }
+
+    #[doc(hidden)]
     fn current_receive<B: contract::Broker>(
         &mut self,
         input: &[u8],
@@ -215,11 +225,11 @@ pub trait Protocol: Sized {
 impl<P: Protocol> contract::Protocol for P {
     const NAME: &'static str = <P as Protocol>::NAME;
 
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
-        <P as Protocol>::new(id, config, peer, now)
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
+        P::current_new(id, config, peer, now)
     }
 
-    crate::forward_protocol_methods!();
+    crate::forward_protocol_methods!(|this| this);
 
     #[inline]
     fn receive<B: contract::Broker>(
@@ -278,9 +288,5 @@ impl<P: Protocol> contract::Protocol for P {
         visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
         self.current_visit_subscribers(now, broker, out, visit);
-    }
-
-    fn container(&self) -> Option<&dyn Container> {
-        None
     }
 }

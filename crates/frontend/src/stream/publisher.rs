@@ -118,7 +118,8 @@ impl StreamPublisher {
         drop(topology);
         broker.call(key, Call::ReportUnstored);
         broker.call(key, Call::WatchQueue(stream.id));
-        let declared_at = (broker.queue_format() >= QueueFormat::V4).then_some(now);
+        let declared_at =
+            (broker.environment().level.queue_format() >= QueueFormat::V4).then_some(now);
         if !reference.is_empty() {
             let reference = Arc::clone(&reference);
             let call = match declared_at {

@@ -124,7 +124,7 @@ fn publisher_needs_a_stream_the_write_permission_and_level_3() {
     let mut bench = Bench::new();
     let code = |bench: &mut Bench, name| bench.declare(name, "").err().map(|error| error.code);
     assert_eq!(code(&mut bench, "q"), Some(ReplyCode::NOT_FOUND));
-    bench.node.supports_send_ids = false;
+    bench.node.environment.level.set(2);
     assert_eq!(code(&mut bench, "s"), Some(ReplyCode::PRECONDITION_FAILED));
     bench.node.permit(".*", "", ".*");
     assert_eq!(code(&mut bench, "s"), Some(ReplyCode::ACCESS_REFUSED));
@@ -153,7 +153,7 @@ fn foreign_user_id_fails_the_check() {
 #[test]
 fn reserved_header_is_removed_and_the_other_properties_stay() {
     let Bench { client, mut node, .. } = Bench::new();
-    node.reserved_header = Some("id");
+    node.environment.reserved_header = "id".into();
     let sent = b"\x20\x80\0\0\0\x09\x02idS\0\0\0\x01x\x02m1";
     let permitted = StreamPublisher::permitted(sent, &client, &node).unwrap();
     assert_eq!(*permitted, *b"\x20\x80\0\0\0\0\x02m1");
@@ -199,7 +199,7 @@ fn group_argument_needs_a_stream_and_level_3_and_a_client_cannot_claim_a_turn() 
     assert_eq!(is_member(&mut bench, "s", GROUP_ARGUMENT), Some(true));
     assert_eq!(is_member(&mut bench, "s", MEMBER_ARGUMENT), Some(false));
     assert_eq!(is_member(&mut bench, "q", GROUP_ARGUMENT), None);
-    bench.node.supports_send_ids = false;
+    bench.node.environment.level.set(2);
     assert_eq!(is_member(&mut bench, "s", GROUP_ARGUMENT), None);
 }
 

@@ -11,7 +11,7 @@ use super::member::Memberships;
 use super::visibility;
 use crate::broker::{Broker, Watchers};
 use crate::client::ClientState;
-use crate::config::ConnectionConfig;
+use crate::config::ConnectionSettings;
 use crate::error::ErrorReply;
 use crate::info::ConsumerInfo;
 use crate::objects::ObjectCharge;
@@ -33,7 +33,7 @@ pub enum Role {
 /// The consumers of all channels of one connection.
 #[derive(Debug)]
 pub struct Consumers {
-    config: Arc<ConnectionConfig>,
+    config: Arc<ConnectionSettings>,
     role: Role,
     hears_cancels: bool,
     /// Whether it has had a consumer with credit or a window, whose protocol says which requeues
@@ -102,7 +102,7 @@ impl Recipient<'_, '_> {
 impl Consumers {
     /// Creates an empty table.
     #[must_use]
-    pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
+    pub fn new(config: Arc<ConnectionSettings>, role: Role) -> Self {
         let (by_id, deadline) = Default::default();
         Self {
             config,
@@ -227,7 +227,7 @@ impl Consumers {
         self.role
     }
 
-    pub(super) fn config(&self) -> &ConnectionConfig {
+    pub(super) fn config(&self) -> &ConnectionSettings {
         &self.config
     }
 

@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn modification_cannot_set_the_reserved_header() {
         let mut bench = Bench::new();
-        bench.node.reserved_header = Some("sender");
+        bench.node.environment.reserved_header = "sender".into();
         bench.publish("q");
         let mut link = bench.subscribe();
         link.flow(LinkFlow { limit: 2, ..LinkFlow::default() }, &mut bench.cx());

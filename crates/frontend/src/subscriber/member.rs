@@ -57,7 +57,7 @@ impl Memberships {
     /// other partitions for longer than the handover of one may take.
     #[inline(never)]
     pub(super) fn keep_alive(&mut self, broker: &mut impl Broker, now: Timestamp) {
-        if now < self.keep_alive_at || broker.queue_format() < QueueFormat::V4 {
+        if now < self.keep_alive_at || broker.environment().level.queue_format() < QueueFormat::V4 {
             return;
         }
         self.keep_alive_at = Timestamp(u64::MAX);
@@ -82,7 +82,7 @@ impl Memberships {
         group: &str,
         broker: &impl Broker,
     ) -> Option<(Arc<str>, Spread)> {
-        if broker.queue_format() < QueueFormat::V4 {
+        if broker.environment().level.queue_format() < QueueFormat::V4 {
             // The leaders of other partitions may share only by the order.
             return None;
         }
@@ -155,7 +155,7 @@ fn failure_rules<B: Broker>(
     cx: &SubscribeContext<'_, B>,
 ) -> Result<FailureRules, BrokerError> {
     // An older leader ignores them, and a held level keeps that behaviour.
-    if cx.broker.queue_format() < QueueFormat::V4 {
+    if cx.broker.environment().level.queue_format() < QueueFormat::V4 {
         return Ok(FailureRules::default());
     }
     let rules = FailureRules::of(&spec.arguments).map_err(|(argument, reason)| {

@@ -180,7 +180,8 @@ fn is_timed<B: Broker>(
     pacing: Pacing<'_>,
     cx: &SubscribeContext<'_, B>,
 ) -> bool {
-    let is_held = matches!(pacing, Pacing::Window(_)) && cx.broker.queue_format() < QueueFormat::V3;
+    let is_held = matches!(pacing, Pacing::Window(_))
+        && cx.broker.environment().level.queue_format() < QueueFormat::V3;
     cx.consumers.role() == Role::Application && !queue.requires_session() && !is_held
 }
 

@@ -7,7 +7,7 @@ use leveret_model::{Body, Command, ConnectionId, NewRecord, QueueDeclare};
 use super::*;
 use crate::contract::{Call, Event};
 use crate::testing::FakeNode;
-use crate::{ConnectionConfig, Peer};
+use crate::{ConnectionSettings, Peer};
 
 const LOCK_MS: u64 = 5000;
 const KEY: ChannelKey = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
@@ -50,7 +50,7 @@ impl Connection {
         let mut client = ClientState::new(KEY.connection, Peer::default());
         client.set_user(Arc::clone(node.topology().user("guest").unwrap()));
         client.vhost = "/".into();
-        let consumers = Consumers::new(Arc::new(ConnectionConfig::default()), Role::Application);
+        let consumers = Consumers::new(Arc::new(ConnectionSettings::default()), Role::Application);
         let mut new = Self { node, client, consumers, stats: ChannelStats::default() };
         let link = new.subscribe();
         (new, link)

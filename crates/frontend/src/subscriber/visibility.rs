@@ -17,7 +17,7 @@ use leveret_model::{ConsumerId, QueueId, QueueMeta, Timestamp, Topology};
 use self::progress::Progress;
 use super::deadline::{DeliveryDeadline, round_up};
 use super::{Input, SubscribeContext, Tags};
-use crate::broker::Broker;
+use crate::broker::{Broker, Report};
 use crate::limits::VISIBILITY_GRACE_MS;
 use crate::tag_runs::{Run, RunValue, TagRuns};
 use crate::unacked::{Delivered, Unacked};
@@ -221,7 +221,7 @@ impl Visibility {
             cx.broker.rest(queue, consumer, ms);
         }
         self.late.retain(|consumer, _| cx.consumers.get(*consumer).is_some());
-        cx.broker.count_visibility_timeouts(late.iter().map(|run| u64::from(run.n)).sum());
+        cx.broker.report(Report::VisibilityTimeouts(late.iter().map(|run| u64::from(run.n)).sum()));
         late
     }
 

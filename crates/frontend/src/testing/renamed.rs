@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use leveret_model::auth::{Credentials, LoginRequest, PeerAddress, User};
 use leveret_model::exchange::ExchangeCounters;
-use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, Lookup, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::RouteVersions;
@@ -16,8 +15,8 @@ use leveret_model::{
 };
 
 use super::{FakeNode, Guard};
-use crate::memory::MemoryBudget;
-use crate::objects::ObjectLedger;
+use crate::broker::SocketFacts;
+use crate::environment::Environment;
 use crate::{Answer, Broker, Call, Event, Tap, UnstoredCause, contract};
 
 impl FakeNode {
@@ -38,14 +37,6 @@ impl Broker for FakeNode {
 
     fn topology(&self) -> Guard<'_> {
         Guard(&self.topology)
-    }
-
-    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
-        Some(&self.objects)
-    }
-
-    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
-        self.memory.as_ref()
     }
 
     fn ready_bytes(&self, queue: QueueId) -> Option<u64> {
@@ -114,20 +105,12 @@ impl Broker for FakeNode {
         self.sections.set(sections);
     }
 
-    fn reserved_header(&self) -> Option<&'static str> {
-        self.reserved_header
+    fn environment(&self) -> &Environment {
+        &self.environment
     }
 
-    fn supports_queue_changes(&self) -> bool {
-        self.changes_queues
-    }
-
-    fn is_overtaken(&self) -> bool {
-        self.is_overtaken
-    }
-
-    fn queue_format(&self) -> QueueFormat {
-        self.queue_format
+    fn socket(&self) -> SocketFacts {
+        SocketFacts { local_port: 0, is_overtaken: self.is_overtaken }
     }
 
     fn check_room(
@@ -146,14 +129,6 @@ impl Broker for FakeNode {
 
     fn is_in_local_log(&mut self, _queue: QueueId) -> bool {
         !self.is_remote
-    }
-
-    fn supports_send_ids(&self) -> bool {
-        self.supports_send_ids
-    }
-
-    fn supports_sections(&self) -> bool {
-        true
     }
 
     fn tap(&mut self, _tap: &Tap<'_>) {

@@ -21,17 +21,13 @@ use leveret_engine::record::sections::{SectionKind, Sections, SectionsBuf};
 use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
-    Annotation, AuthError, Block, Body, BrokerError, ChannelKey, Confirm, ConfirmOutcome,
-    ConsumerId, Exchange, NewRecord, QueueDeclare, QueueFormat, QueueId, RouteDecision, Routed,
-    Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
+    Annotation, AuthError, Block, Body, ChannelKey, Confirm, ConfirmOutcome, ConsumerId, Exchange,
+    NewRecord, QueueId, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceSampler,
 };
-use leveret_frontend::Interceptors;
-use leveret_frontend::contract::{Broker, Call, Event};
-use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
-use leveret_frontend::objects::ObjectLedger;
-use leveret_frontend::{
-    Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
-};
+use leveret_frontend::contract::{Broker, Call, Event, Report, SocketFacts};
+use leveret_frontend::environment::Environment;
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::{Answer, ChannelException, NodeProcess, Screening};
 use parking_lot::RwLockReadGuard;
 
 use super::ClientServices;
@@ -139,6 +135,18 @@ impl<'n, 's> NodeBroker<'n, 's> {
             }
         }
     }
+
+    fn note_dropped(
+        &mut self,
+        vhost: &Arc<str>,
+        exchange: &[u8],
+        record: &NewRecord<'_>,
+        cause: DropCause,
+    ) {
+        Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
+        let runs = self.turn.drop_samples().of_exchange(vhost, exchange, self.handle);
+        runs.copy(self.services.executor.drop_detail(), cause, |block| block.push(record));
+    }
 }
 
 impl Broker for NodeBroker<'_, '_> {
@@ -151,22 +159,54 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.state.topology().read()
     }
 
-    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
-        Some(self.services.state.objects())
+    #[inline]
+    fn environment(&self) -> &Environment {
+        self.services.state.environment()
     }
 
-    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
-        Some(self.services.state.memory())
+    // Each caller names its variant, so only that arm remains.
+    #[inline(always)]
+    fn report(&mut self, report: Report<'_>) {
+        let ClientServices { state, stats, router, .. } = self.services;
+        let now = self.turn.now;
+        match report {
+            Report::Identified { protocol, info } => self.handle.identify(protocol, info.clone()),
+            Report::Dropped { vhost, exchange, record, cause } => {
+                self.note_dropped(vhost, exchange, record, cause);
+            }
+            Report::Skipped(queue, n) => {
+                state.record_drop_in(queue, DropCause::MaxLength, n, self.turn);
+            }
+            Report::VisibilityTimeouts(n) => state.counters().add(Counter::VisibilityTimeouts, n),
+            Report::ChannelFailed(exception) => log_channel_error(exception),
+            Report::DeclareRefused(declare, error) => {
+                remedy::log(&self.topology(), declare, error, now);
+            }
+            Report::PublisherClosed { channel, vhost, user, peer, flows } => {
+                let details = self.handle.details();
+                let details = details.as_deref();
+                let name = details.and_then(|it| it.connection.user_provided_name.as_deref());
+                let sender = Sender::client(vhost, user, peer, name);
+                let before = details.and_then(|it| it.channel(channel)).map(|it| &it.flows);
+                stats.publishers().add_channel(&sender, before, flows, now);
+            }
+            Report::Firehose(tap) => router.tap(tap, &self.handle.endpoints.local, self.turn),
+            Report::Span(context, tap) => stats.spans().note_span(context, tap, now),
+        }
+    }
+
+    fn socket(&self) -> SocketFacts {
+        let port = self.handle.endpoints.local.rsplit(':').next();
+        SocketFacts {
+            local_port: port.and_then(|port| port.parse().ok()).unwrap_or(0),
+            is_overtaken: self.handle.presence.is_overtaken(),
+        }
     }
 
     fn ready_bytes(&self, queue: QueueId) -> Option<u64> {
         let cell = self.services.state.queues().get(queue)?;
         let counts = cell.queue.lock().counts();
         Some(counts.ready_bytes)
-    }
-
-    fn count_skipped(&mut self, queue: QueueId, n: u64) {
-        self.services.state.record_drop_in(queue, DropCause::MaxLength, n, self.turn);
     }
 
     fn authenticate(
@@ -193,10 +233,6 @@ impl Broker for NodeBroker<'_, '_> {
             tracing::warn!(client = login.address, user = login.user, reason, "login refused");
         }
         screened
-    }
-
-    fn identify(&mut self, protocol: &'static str, info: ConnectionInfo) {
-        self.handle.identify(protocol, info);
     }
 
     fn waker(&self, channel: ChannelKey) -> Waker {
@@ -259,35 +295,6 @@ impl Broker for NodeBroker<'_, '_> {
         Some(self.services.dedup.track_publish(ticket, n_queues, confirm, self.turn))
     }
 
-    fn dropped_message(
-        &mut self,
-        vhost: &Arc<str>,
-        exchange: &[u8],
-        record: &NewRecord<'_>,
-        cause: DropCause,
-    ) {
-        Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
-        let runs = self.turn.drop_samples().of_exchange(vhost, exchange, self.handle);
-        runs.copy(self.services.executor.drop_detail(), cause, |block| block.push(record));
-    }
-
-    #[cold]
-    fn channel_failed(&mut self, exception: &ChannelException<'_>) {
-        // The task's span names the connection, but gets the user and vhost only after a turn.
-        let ChannelException { user, vhost, channel, method, reply } = *exception;
-        let (code, reason) = (reply.code.0, reply.text.as_str());
-        tracing::warn!(user, vhost, channel, method, code, reason, "channel error");
-    }
-
-    #[cold]
-    fn declare_refused(&self, topology: &Topology, declare: &QueueDeclare, error: &BrokerError) {
-        remedy::log(topology, declare, error, self.turn.now);
-    }
-
-    fn tap(&mut self, tap: &Tap<'_>) {
-        self.services.router.tap(tap, &self.handle.endpoints.local, self.turn);
-    }
-
     #[inline]
     fn tail(&self, vhost: &Vhost, routed: &Routed, record: &NewRecord<'_>) -> bool {
         let tails = self.services.stats.tails();
@@ -295,22 +302,9 @@ impl Broker for NodeBroker<'_, '_> {
         tails.watches_exchanges() && tails.offer_routed(vhost, routed, message, self.turn.now)
     }
 
-    fn publisher_closed(&mut self, client: &ClientState, channel: ChannelKey, flows: &FlowsInfo) {
-        let details = self.handle.details();
-        let details = details.as_deref();
-        let name = details.and_then(|it| it.connection.user_provided_name.as_deref());
-        let sender = Sender::client(&client.vhost, &client.user_name, &client.peer.address, name);
-        let before = details.and_then(|it| it.channel(channel)).map(|it| &it.flows);
-        self.services.stats.publishers().add_channel(&sender, before, flows, self.turn.now);
-    }
-
     #[inline]
     fn followed(&self) -> TraceSampler {
         self.services.stats.spans().sampler()
-    }
-
-    fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {
-        self.services.stats.spans().note_span(context, tap, self.turn.now);
     }
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
@@ -333,24 +327,6 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn is_shutting_down(&self) -> bool {
         self.services.state.connections().is_shutting_down()
-    }
-
-    #[inline]
-    fn reserved_header(&self) -> Option<&'static str> {
-        self.services.auth.reserved_header()
-    }
-
-    #[inline]
-    fn interceptors(&self) -> Option<&Interceptors> {
-        self.services.auth.interceptors()
-    }
-
-    fn queue_format(&self) -> QueueFormat {
-        self.services.peers.queue_format()
-    }
-
-    fn is_overtaken(&self) -> bool {
-        self.handle.presence.is_overtaken()
     }
 
     fn input_time(&self) -> Option<Timestamp> {
@@ -387,23 +363,6 @@ impl Broker for NodeBroker<'_, '_> {
         cell.is_none_or(|cell| !origin.publishes().uses_proxy(&cell, Some(self.handle)))
     }
 
-    fn supports_send_ids(&self) -> bool {
-        self.services.peers.feature_level() >= FeatureLevel::V3
-    }
-
-    fn supports_sections(&self) -> bool {
-        self.services.peers.feature_level() >= FeatureLevel::V2
-    }
-
-    fn supports_queue_changes(&self) -> bool {
-        self.services.peers.feature_level() >= FeatureLevel::V3
-    }
-
-    fn process(&self) -> Option<NodeProcess> {
-        let me = self.services.peers.membership()?;
-        Some(NodeProcess { node: me.node.0, incarnation: me.incarnation.0 })
-    }
-
     fn is_running(&self, process: NodeProcess) -> bool {
         let metadata = self.services.peers.metadata();
         let node = metadata.node(NodeId(process.node));
@@ -412,15 +371,6 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn queue_nodes(&self, queue: QueueId) -> Vec<Arc<str>> {
         self.services.peers.nodes_of(queue)
-    }
-
-    fn local_port(&self) -> u16 {
-        let port = self.handle.endpoints.local.rsplit(':').next();
-        port.and_then(|port| port.parse().ok()).unwrap_or(0)
-    }
-
-    fn count_visibility_timeouts(&mut self, n: u64) {
-        self.services.state.counters().add(Counter::VisibilityTimeouts, n);
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
@@ -488,4 +438,12 @@ fn block_of(record: &NewRecord<'_>, sections: &SectionsBuf) -> Block {
     let mut block = Block::with_capacity(record.stored_len(), 1);
     block.push_with(record, sections.view().carried());
     block
+}
+
+#[cold]
+fn log_channel_error(exception: &ChannelException<'_>) {
+    // The task's span names the connection, but gets the user and vhost only after a turn.
+    let ChannelException { user, vhost, channel, method, reply } = *exception;
+    let (code, reason) = (reply.code.0, reply.text.as_str());
+    tracing::warn!(user, vhost, channel, method, code, reason, "channel error");
 }

@@ -514,7 +514,7 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns the send timeout that is currently configured, in milliseconds.
     pub fn send_timeout_ms(&self) -> Option<u64> {
-        self.services.state.connection_config().send_timeout_ms
+        self.services.state.environment().settings().send_timeout_ms
     }
 
     /// Returns whether [`ClientSession::run`] can encode deliveries or process deferred input now.

@@ -30,7 +30,7 @@ use leveret_engine::{
 };
 use leveret_frontend::Peer;
 use leveret_frontend::contract::Event;
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::group::SealedGroup;

@@ -22,6 +22,7 @@ use leveret_cluster::wire::transfer::{Transfer, TransferBody};
 use leveret_cluster::wire::{Fragment, Frame, PeerFrame, Reassembly};
 use leveret_engine::command::Change;
 use leveret_engine::{Command, Queue, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_frontend::environment::{AppliedLevel, queue_format_at};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
@@ -79,6 +80,8 @@ pub(crate) struct Peers {
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
+    /// The copy that connections read. It rises last.
+    client_level: Arc<AppliedLevel>,
     send_queues: SendQueues,
     /// The peers that this node's frames reach.
     outbound: RwLock<BTreeSet<NodeId>>,
@@ -97,10 +100,13 @@ impl Peers {
         let feature_level = AtomicU8::new(metadata.feature_level().0);
         let send_queues = SendQueues::default();
         send_queues.set_feature_level(metadata.feature_level());
+        let client_level = Arc::<AppliedLevel>::default();
+        client_level.set(metadata.feature_level().0);
         Self {
             membership,
             metadata: RwLock::new(metadata),
             feature_level,
+            client_level,
             send_queues,
             outbound: RwLock::default(),
             inbound: RwLock::default(),
@@ -115,6 +121,11 @@ impl Peers {
         let before = self.feature_level.swap(level.0, Ordering::AcqRel);
         assert!(before <= level.0, "the feature level fell from {before} to {level}");
         self.send_queues.set_feature_level(level);
+        self.client_level.set(level.0);
+    }
+
+    pub(super) fn client_level(&self) -> Arc<AppliedLevel> {
+        Arc::clone(&self.client_level)
     }
 
     /// Locks the cluster metadata for reading.
@@ -344,12 +355,7 @@ impl Peers {
     /// Returns the newest format that queues may write and send.
     #[inline]
     pub(crate) fn queue_format(&self) -> QueueFormat {
-        match self.feature_level() {
-            level if level >= FeatureLevel::V4 => QueueFormat::V4,
-            FeatureLevel::V3 => QueueFormat::V3,
-            FeatureLevel::V2 => QueueFormat::V2,
-            _ => QueueFormat::Legacy,
-        }
+        queue_format_at(self.feature_level().0)
     }
 
     /// Returns whether a message that moves from `source` to another queue gets a send id. One that

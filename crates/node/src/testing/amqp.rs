@@ -14,7 +14,7 @@ use leveret_engine::{
     Value,
 };
 use leveret_frontend::Peer;
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::consensus::topology;

@@ -11,7 +11,7 @@ use leveret_engine::{
 };
 use leveret_frontend::Peer;
 use leveret_frontend::contract::Event;
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 
 use super::World;
 use crate::client::ClientSession;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_frontend::ConnectionConfig;
+use leveret_frontend::ConnectionSettings;
 use parking_lot::Mutex;
 
 use crate::state::NodeState;
@@ -15,7 +15,7 @@ const PARAMETER: &str = "cluster_name";
 pub(crate) fn cluster_name(state: &NodeState) -> String {
     let parameter = || Some(state.topology().read().global_parameter(PARAMETER)?.as_str()?.into());
     let configured =
-        || Some(state.connection_config().cluster_name.clone()).filter(|it| !it.is_empty());
+        || Some(state.environment().settings().cluster_name.clone()).filter(|it| !it.is_empty());
     let oldest = || {
         state.peers().membership()?;
         state.peers().with_metadata(|all| all.nodes().next().map(|(_, it)| it.name.to_string()))
@@ -26,17 +26,17 @@ pub(crate) fn cluster_name(state: &NodeState) -> String {
 /// The node's connection configuration, and the copy of it with the cluster name in effect, which
 /// all new connections share.
 #[derive(Default)]
-pub(crate) struct NamedConfig(Mutex<Option<[Arc<ConnectionConfig>; 2]>>);
+pub(crate) struct NamedConfig(Mutex<Option<[Arc<ConnectionSettings>; 2]>>);
 
 impl NamedConfig {
-    pub(crate) fn get(&self, state: &NodeState) -> Arc<ConnectionConfig> {
-        let (current, cluster_name) = (state.connection_config(), cluster_name(state));
+    pub(crate) fn get(&self, state: &NodeState) -> Arc<ConnectionSettings> {
+        let (current, cluster_name) = (state.environment().settings(), cluster_name(state));
         let mut cached = self.0.lock();
         cached.take_if(|[of, named]| {
             !Arc::ptr_eq(of, &current) || named.cluster_name != cluster_name
         });
         let [_, named] = cached.get_or_insert_with(|| {
-            let named = ConnectionConfig { cluster_name, ..ConnectionConfig::clone(&current) };
+            let named = ConnectionSettings { cluster_name, ..ConnectionSettings::clone(&current) };
             [current, Arc::new(named)]
         });
         Arc::clone(named)
@@ -54,7 +54,8 @@ mod tests {
         let names = |configured: &str| {
             [0, 1, 2].map(|at| {
                 let (node, cluster_name) = (world.node(at).unwrap(), configured.to_owned());
-                node.set_connection_config(ConnectionConfig { cluster_name, ..Default::default() });
+                node.environment()
+                    .set_settings(ConnectionSettings { cluster_name, ..Default::default() });
                 assert_eq!(shared.get(node.state()).cluster_name, node.cluster_name());
                 node.cluster_name()
             })

@@ -21,13 +21,13 @@ use std::sync::Arc;
 
 use leveret_codec::{Splitter, Table};
 use leveret_frontend::connection::{ConnectionCore, Login};
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
-    ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Output, Peer, Watchers,
+    ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionSettings,
+    ConnectionState, Output, Peer, Put, Watchers,
 };
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
 
@@ -73,11 +73,6 @@ pub(crate) enum Expects {
 }
 
 /// The server side of one AMQP 0-9-1 connection.
-///
-/// Drive it with [`receive`](Self::receive), [`event`](Self::event), [`deliver`](Self::deliver) and
-/// [`tick`](Self::tick). After each turn, call [`batch_end`](Self::batch_end), write the output,
-/// and pass in again any input that `receive` did not consume. The node does this through
-/// [`leveret_frontend::Protocol`].
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) shared: Shared,
@@ -101,14 +96,26 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Creates the connection for a newly accepted socket.
-    #[must_use]
-    pub fn new(
-        id: ConnectionId,
-        config: Arc<ConnectionConfig>,
-        peer: Peer,
-        now: Timestamp,
-    ) -> Self {
+    /// Flushes the pending settlement, and notifies queues of freed shared credit.
+    fn finish_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+        let Self { shared, channels, .. } = self;
+        let mut context = Context { shared, broker, out, now };
+        context.flush_settles();
+        for channel in channels.iter_mut() {
+            channel.announce_credit(&mut context);
+        }
+    }
+
+    fn next_key(&mut self, number: u16) -> ChannelKey {
+        self.incarnation += 1;
+        ChannelKey { connection: self.shared.client.id, number, incarnation: self.incarnation }
+    }
+}
+
+impl Protocol for Connection {
+    const NAME: &'static str = "AMQP 0-9-1";
+
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         let shared = Shared::new(id, config, peer, now);
         Self {
             splitter: Splitter::new(shared.frame_max),
@@ -127,12 +134,7 @@ impl Connection {
         }
     }
 
-    /// Processes input and returns the number of bytes consumed.
-    ///
-    /// Input remains if a frame is incomplete or the connection applies backpressure
-    /// ([`wants_read`](Self::wants_read), [`Output::has_too_many_responses`]). Pass it in again,
-    /// with more input appended or after the next turn.
-    pub fn receive<B: Broker>(
+    fn receive<B: Broker>(
         &mut self,
         input: &[u8],
         now: Timestamp,
@@ -158,10 +160,33 @@ impl Connection {
         used
     }
 
-    /// Encodes messages for one consumer. Returns `false` if the consumer is gone; the caller must
-    /// then requeue the messages.
-    #[must_use]
-    pub fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+    #[inline]
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output) {
+        self.on_event(event, now, broker, out);
+    }
+
+    fn put<B: Broker>(
+        &mut self,
+        channel: u16,
+        put: &Put<'_>,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        self.put_on(channel, put, now, broker, out);
+    }
+
+    #[inline]
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+        self.run_timers(now, broker, out);
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Timestamp> {
+        self.next_timer()
+    }
+
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         let Self { shared, channels, .. } = self;
         let Some(recipient) = shared.consumers.recipient(delivery, shared.now) else {
             return false;
@@ -173,32 +198,32 @@ impl Connection {
     }
 
     #[inline]
-    pub(crate) fn set_delivery_time(&mut self, now: Timestamp) {
+    fn set_delivery_time(&mut self, now: Timestamp) {
         self.shared.now = now;
     }
 
-    pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
+    fn refresh_settings(&mut self, topology: &Topology) {
         self.shared.consumers.refresh_settings(topology);
     }
 
     #[inline]
-    pub(crate) fn has_deferred_input(&self) -> bool {
+    fn has_deferred_input(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    pub(crate) fn has_buffered_input(&self) -> bool {
+    fn has_buffered_input(&self) -> bool {
         self.shared.buffered_bytes > 0 || self.channels.is_any_committing()
     }
 
-    pub(crate) fn incomplete_input(&self) -> IncompleteInput {
+    fn incomplete_input(&self) -> IncompleteInput {
         self.shared.incomplete
     }
 
-    pub(crate) fn set_input_paused(&mut self, paused: bool) {
+    fn set_input_paused(&mut self, paused: bool) {
         self.core.set_input_paused(paused);
     }
 
-    pub(crate) fn visit_subscribers<B: Broker>(
+    fn visit_subscribers<B: Broker>(
         &mut self,
         now: Timestamp,
         broker: &mut B,
@@ -214,19 +239,15 @@ impl Connection {
         self.finish_turn(now, broker, out);
     }
 
-    /// Returns whether the firehose is enabled for the connection's vhost. The result is valid
-    /// until [`Broker::routing_version`] changes.
-    pub fn is_traced(&self, topology: &Topology) -> bool {
+    fn is_traced(&self, topology: &Topology) -> bool {
         self.shared.client.is_traced(topology)
     }
 
-    /// Reports delivered messages to the firehose and to distributed tracing.
-    pub fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
         self.shared.consumers.tap(&self.shared.client, delivery, watchers, broker);
     }
 
-    /// Ends a turn and sends the publisher confirms that are ready.
-    pub fn batch_end(&mut self, out: &mut Output) {
+    fn batch_end(&mut self, out: &mut Output) {
         while let Some(number) = self.shared.dirty.pop() {
             if let Some(channel) = self.channels.get_mut(number) {
                 channel.flush_confirms(&mut self.shared, out);
@@ -237,8 +258,7 @@ impl Connection {
     /// Returns whether the socket should be read. It should not while the connection is blocked by
     /// an alarm, has too many buffered frames or unconfirmed publishes, or waits for the answer to
     /// a call of its own or for an authentication backend.
-    #[must_use]
-    pub fn wants_read(&self) -> bool {
+    fn wants_read(&self) -> bool {
         match self.phase {
             Phase::Admitting | Phase::ClosingByClient | Phase::Closed => false,
             Phase::Running => {
@@ -252,15 +272,11 @@ impl Connection {
         }
     }
 
-    /// Returns whether the socket should be closed once the output is written.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    /// Handles the loss of the socket: cancels all consumers and requeues all unacknowledged
-    /// messages. The node deletes the exclusive queues.
-    pub fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         if self.phase == Phase::Header {
             self.core.set_end(ConnectionEnd::HealthCheck);
         }
@@ -269,15 +285,11 @@ impl Connection {
         self.phase = Phase::Closed;
     }
 
-    /// Returns how the connection ended, or [`ConnectionEnd::Open`] if it has not.
-    #[must_use]
-    pub fn end(&self) -> ConnectionEnd {
+    fn end(&self) -> ConnectionEnd {
         self.core.end()
     }
 
-    /// Returns a snapshot of the connection for the management API.
-    #[must_use]
-    pub fn info(&self) -> ConnectionInfo {
+    fn info(&self) -> ConnectionInfo {
         let shared = &self.shared;
         ConnectionInfo {
             channel_max: shared.channel_max,
@@ -287,17 +299,11 @@ impl Connection {
         }
     }
 
-    /// Returns a copy of the counters, including those of the channels. Cheap enough to call on
-    /// every turn.
-    #[must_use]
-    pub fn counters(&self) -> ConnectionCounters {
+    fn counters(&self) -> ConnectionCounters {
         self.shared.client.counters()
     }
 
-    /// Returns a snapshot of each channel, ordered by number. Also adds the channels' pending
-    /// counts to the shared exchange counters.
-    #[must_use]
-    pub fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let Self { shared, channels, .. } = self;
         let mut infos = Vec::with_capacity(channels.len());
         let numbers = channels.numbers().into_iter();
@@ -306,9 +312,7 @@ impl Connection {
         infos
     }
 
-    /// Returns the connection state, as RabbitMQ names it.
-    #[must_use]
-    pub fn state(&self) -> ConnectionState {
+    fn state(&self) -> ConnectionState {
         match self.phase {
             Phase::Header | Phase::Starting => ConnectionState::Starting,
             Phase::Tuning => ConnectionState::Tuning,
@@ -317,20 +321,5 @@ impl Connection {
             Phase::ClosingByClient | Phase::AwaitingClose { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
-    }
-
-    /// Flushes the pending settlement, and notifies queues of freed shared credit.
-    fn finish_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        let Self { shared, channels, .. } = self;
-        let mut context = Context { shared, broker, out, now };
-        context.flush_settles();
-        for channel in channels.iter_mut() {
-            channel.announce_credit(&mut context);
-        }
-    }
-
-    fn next_key(&mut self, number: u16) -> ChannelKey {
-        self.incarnation += 1;
-        ChannelKey { connection: self.shared.client.id, number, incarnation: self.incarnation }
     }
 }

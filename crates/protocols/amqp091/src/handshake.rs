@@ -15,7 +15,7 @@ use leveret_frontend::connection::{
 use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
 use leveret_frontend::{
-    Answer, ConnectionConfig, ConnectionEnd, ErrorReply, Mechanism, Output, Peer,
+    Answer, ConnectionEnd, ConnectionSettings, ErrorReply, Mechanism, Output, Peer,
 };
 use leveret_model::Timestamp;
 
@@ -228,7 +228,7 @@ fn check_negotiated(name: &str, value: u32, min: u32, server: u32) -> Result<(),
 
 /// Builds connection.start for one peer. EXTERNAL is offered only to a peer with a certificate.
 // rabbitmq: connection.start
-fn start(config: &ConnectionConfig, peer: &Peer) -> AMQPClass {
+fn start(config: &ConnectionSettings, peer: &Peer) -> AMQPClass {
     let names: Vec<&str> = sasl::offered(config, peer).map(Mechanism::name).collect();
     AMQPClass::Connection(connection::AMQPMethod::Start(connection::Start {
         version_major: 0,

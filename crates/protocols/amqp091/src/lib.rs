@@ -18,7 +18,8 @@
 #![forbid(unsafe_code)]
 
 mod channel;
-mod connection;
+#[doc(hidden)]
+pub mod connection;
 mod error;
 mod handshake;
 pub mod limits;
@@ -26,5 +27,4 @@ mod renamed;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use connection::Connection;
 pub use renamed::*;

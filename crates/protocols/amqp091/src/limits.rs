@@ -1,7 +1,7 @@
 //! Fixed limits of AMQP connections and channels, each with its reason.
 //!
 //! The limits of all protocols are in [`leveret_frontend::limits`], and the configurable ones in
-//! [`crate::ConnectionConfig`]. Unacknowledged deliveries have no limit beyond the prefetch:
+//! `ConnectionSettings`. Unacknowledged deliveries have no limit beyond the prefetch:
 //! tracking them costs less than the messages that their queues retain.
 
 pub use crate::renamed::limits::*;

@@ -1,5 +1,7 @@
 //! Released paths whose items have moved to `leveret_frontend` or `leveret_model`, and the released
-//! `Protocol` of [`Connection`](crate::Connection).
+//! [`Connection`].
+
+mod connection;
 
 pub use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -8,7 +10,7 @@ pub use leveret_frontend::{
 };
 pub use leveret_model::with_returns;
 
-leveret_frontend::released_protocol!(crate::Connection, "AMQP 0-9-1");
+pub use self::connection::Connection;
 
 /// The old paths in [`crate::limits`].
 pub(crate) mod limits {

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Close, Frame, FrameKind, descriptor_code, put_heartbeat};
 use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
-use leveret_frontend::contract::{Broker, Call, Event, Protocol};
+use leveret_frontend::contract::{Broker, Call, Event, Protocol, Report};
 use leveret_frontend::limits::{BUFFERED_INPUT_WAIT_MS, PAUSED_HEARTBEAT_MS};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Container, ErrorReply, Output, Peer, Put, Unstored, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionSettings, ConnectionState, Container, ErrorReply, Output, Peer, Put, Unstored,
+    Watchers,
 };
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
@@ -337,7 +338,10 @@ impl Control {
             Ok(n_used) if handshake.wants_input() => n_used,
             Ok(n_used) => {
                 // The login and the opening of the vhost are reported with the facts so far.
-                cx.broker.identify(self.name, self.info(cx.shared));
+                cx.broker.report(Report::Identified {
+                    protocol: self.name,
+                    info: &self.info(cx.shared),
+                });
                 self.advance_handshake(None, cx);
                 n_used
             }
@@ -559,7 +563,7 @@ impl Container for Connection {
 impl Protocol for Connection {
     const NAME: &'static str = "AMQP 1-0";
 
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         let until = now.plus(config.handshake_timeout_ms);
         let control = Control {
             phase: Phase::Handshake(Box::new(Handshake::SaslHeader), until),

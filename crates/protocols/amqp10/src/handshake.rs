@@ -236,7 +236,7 @@ fn mechanisms(shared: &Shared) -> Vec<&'static str> {
 
 /// Records the client's terms, and returns its vhost.
 fn on_open<B: Broker>(open: &Open<'_>, cx: &mut Context<'_, B>) -> Handled<Arc<str>> {
-    if !cx.broker.supports_sections() {
+    if !cx.broker.environment().level.supports_sections() {
         let text = "AMQP 1.0 needs feature level 2: upgrade all nodes, and raise the level with \
                     `leveret cluster feature-level-max 255`";
         return Err(Fault::connection(NOT_IMPLEMENTED, text));

@@ -1,5 +1,5 @@
 //! Fixed limits of AMQP 1.0 connections, each with its reason. The configurable ones are in
-//! [`crate::Settings`] and `ConnectionConfig`.
+//! [`crate::Settings`] and `ConnectionSettings`.
 
 /// The largest frame before the login, unless `initial_frame_max` is set, as in AMQP 0-9-1.
 pub(crate) const INITIAL_FRAME_MAX: u32 = 8192;

@@ -111,7 +111,7 @@ impl Amqp10Session {
         let n_consumers = || self.links.values().filter(|link| link.is_consumer()).count();
         // The releases below feature level 3 do not apply the limit here.
         if link.is_consumer()
-            && cx.broker.queue_format() >= QueueFormat::V3
+            && cx.broker.environment().level.queue_format() >= QueueFormat::V3
             && let Err(reply) = cx.shared.consumers.check_count(n_consumers)
         {
             let fault: Box<Fault> = reply.into();

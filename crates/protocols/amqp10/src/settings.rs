@@ -1,4 +1,4 @@
-//! The settings that AMQP 1.0 has besides those of `ConnectionConfig`.
+//! The settings that AMQP 1.0 has besides those of `ConnectionSettings`.
 
 use std::sync::Arc;
 

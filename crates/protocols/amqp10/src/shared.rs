@@ -6,11 +6,11 @@ use leveret_amqp10::condition::ILLEGAL_STATE;
 use leveret_amqp10::{Inbound, Outbound};
 use leveret_codec::{ReplyCode, Table};
 use leveret_frontend::connection::{ConnectionCore, Operations};
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
-    Access, ChannelException, ChannelStats, ClientState, ConnectionConfig, ErrorReply, Output,
+    Access, ChannelException, ChannelStats, ClientState, ConnectionSettings, ErrorReply, Output,
 };
 use leveret_model::{BrokerError, ChannelKey, Timestamp};
 
@@ -28,7 +28,7 @@ pub(crate) struct Shared {
     pub(crate) client: ClientState,
     pub(crate) core: ConnectionCore,
     pub(crate) consumers: Consumers,
-    pub(crate) config: Arc<ConnectionConfig>,
+    pub(crate) config: Arc<ConnectionSettings>,
     pub(crate) settings: Settings,
     pub(crate) terms: Terms,
     /// Set once the client has chosen the dialect of Service Bus.
@@ -92,7 +92,11 @@ pub(crate) struct Context<'a, B> {
 }
 
 impl Shared {
-    pub(crate) fn new(client: ClientState, config: Arc<ConnectionConfig>, now: Timestamp) -> Self {
+    pub(crate) fn new(
+        client: ClientState,
+        config: Arc<ConnectionSettings>,
+        now: Timestamp,
+    ) -> Self {
         let terms = Terms {
             dialect: &RabbitMq,
             container_id: String::new(),
@@ -222,6 +226,12 @@ impl<B: Broker> Context<'_, B> {
     pub(crate) fn log(&mut self, channel: u16, method: &str, fault: &Fault) {
         let ClientState { user_name: user, vhost, .. } = &self.shared.client;
         let reply = &fault.to_reply();
-        self.broker.channel_failed(&ChannelException { user, vhost, channel, method, reply });
+        self.broker.report(Report::ChannelFailed(&ChannelException {
+            user,
+            vhost,
+            channel,
+            method,
+            reply,
+        }));
     }
 }

@@ -8,7 +8,7 @@ use leveret_amqp10::{
 };
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport};
@@ -65,7 +65,7 @@ pub fn credit(handle: u32, limit: u32) -> Flow<'static> {
 impl World {
     /// Accepts a connection from `peer`.
     #[must_use]
-    pub fn new(settings: Settings, config: ConnectionConfig, peer: Peer) -> Self {
+    pub fn new(settings: Settings, config: ConnectionSettings, peer: Peer) -> Self {
         let node = FakeNode::new(Timestamp(1_700_000_000_000));
         let mut connection = Connection::new(ID, Arc::new(config), peer, node.now);
         connection.configure(settings, Transport::Tcp);
@@ -75,7 +75,7 @@ impl World {
     /// Accepts a connection over loopback.
     #[must_use]
     pub fn local(settings: Settings) -> Self {
-        Self::new(settings, ConnectionConfig::default(), loopback_peer())
+        Self::new(settings, ConnectionSettings::default(), loopback_peer())
     }
 
     /// Logs in as `guest`, begins a session on channel 0, and discards the answers.

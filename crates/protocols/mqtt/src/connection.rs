@@ -26,12 +26,12 @@ mod turn;
 use std::sync::{Arc, LazyLock};
 
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimeouts, IdleTimer, Operations};
-use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::contract::{Broker, Event, Protocol, Report};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
-    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Output, Peer, Put, Subscriber, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionSettings, ConnectionState, Output, Peer, Put, Subscriber, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Table, Timestamp, Topology};
 
@@ -175,7 +175,7 @@ impl Connection {
         self.core.mechanism = login::mechanism(&connect, &self.split(broker, out).1);
         let client_id = Some(connect.client_id).filter(|id| id.len() <= CLIENT_ID_BYTES_MAX);
         self.client.client_id = client_id.map(Arc::from);
-        broker.identify(self.name(), self.info());
+        broker.report(Report::Identified { protocol: self.name(), info: &self.info() });
         if let Some(id) = self.certified_id.take()
             && (id.is_empty() || *id != *connect.client_id)
         {
@@ -268,7 +268,7 @@ impl Connection {
 impl Protocol for Connection {
     const NAME: &'static str = "MQTT";
 
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         static UNCONFIGURED: LazyLock<Arc<Hub>> =
             LazyLock::new(|| Hub::new(Settings::default(), 0));
         Self {
@@ -463,10 +463,6 @@ impl Protocol for Connection {
     #[inline]
     fn counters(&self) -> ConnectionCounters {
         self.client.counters()
-    }
-
-    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
-        None
     }
 
     fn info(&self) -> ConnectionInfo {

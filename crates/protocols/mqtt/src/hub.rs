@@ -75,7 +75,7 @@ impl Hub {
 
     /// Returns this process as the owner of entries.
     pub(crate) fn owner(&self, broker: &impl Broker) -> Owner {
-        Owner::new(self.token, broker.process())
+        Owner::new(self.token, broker.environment().process)
     }
 
     /// Returns whether a process may still have clients.

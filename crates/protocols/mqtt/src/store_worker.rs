@@ -13,7 +13,7 @@ use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
-    ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionSettings,
     ConnectionState, Output, Peer, Put, Subscriber, Watchers,
 };
 use leveret_model::names::MQTT_STORE;
@@ -165,7 +165,7 @@ impl Shard {
 impl Protocol for StoreWorker {
     const NAME: &'static str = "MQTT store";
 
-    fn new(id: ConnectionId, _: Arc<ConnectionConfig>, _: Peer, now: Timestamp) -> Self {
+    fn new(id: ConnectionId, _: Arc<ConnectionSettings>, _: Peer, now: Timestamp) -> Self {
         Self {
             id,
             hub: None,
@@ -309,10 +309,6 @@ impl Protocol for StoreWorker {
 
     fn counters(&self) -> ConnectionCounters {
         ConnectionCounters::default()
-    }
-
-    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
-        None
     }
 
     fn info(&self) -> ConnectionInfo {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
@@ -135,10 +135,10 @@ impl World {
 
     /// Opens a socket.
     pub fn open(&mut self) -> ConnectionId {
-        self.open_with(ConnectionConfig::default())
+        self.open_with(ConnectionSettings::default())
     }
 
-    pub(crate) fn open_with(&mut self, config: ConnectionConfig) -> ConnectionId {
+    pub(crate) fn open_with(&mut self, config: ConnectionSettings) -> ConnectionId {
         self.n_clients += 1;
         let (id, peer) = (ConnectionId(self.n_clients), Peer { loopback: true, ..Peer::default() });
         let mut connection = Connection::new(id, Arc::new(config), peer, self.node.now);

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use leveret_codec::Table;
 use leveret_frontend::assembly;
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
-use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::contract::{Broker, Event, Protocol, Report};
 use leveret_frontend::memory::{IncompleteInput, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, ErrorReply, Output, Peer, Put, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionSettings, ConnectionState, ErrorReply, Output, Peer, Put, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
@@ -55,7 +55,7 @@ pub struct Connection {
     client: ClientState,
     core: ConnectionCore,
     consumers: Consumers,
-    config: Arc<ConnectionConfig>,
+    config: Arc<ConnectionSettings>,
     terms: Terms,
     session: StompSession,
     phase: Phase,
@@ -240,7 +240,10 @@ impl Connection {
         if let Ok(credentials) = &credentials {
             self.core.mechanism = credentials.mechanism().name();
         }
-        broker.identify(if *is_web { version.web_name() } else { version.name() }, self.info());
+        broker.report(Report::Identified {
+            protocol: if *is_web { version.web_name() } else { version.name() },
+            info: &self.info(),
+        });
         let vhost = handshake::vhost(connect, settings, &broker.topology())?;
         let login = Login::start(credentials?, Some(vhost), &self.client, broker, now);
         self.phase = Phase::LoggingIn(Box::new(login));
@@ -375,7 +378,7 @@ impl Connection {
 impl Protocol for Connection {
     const NAME: &'static str = "STOMP";
 
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         let (client, settings) = (ClientState::new(id, peer), Arc::clone(&DEFAULTS));
         Self {

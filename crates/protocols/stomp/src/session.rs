@@ -16,9 +16,9 @@ use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
-    Access, Answer, ChannelInfo, ChannelStats, ClientState, Commit, Confirmation, ConnectionConfig,
-    Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put, Staged,
-    StagedMessages, StagingFailure, Subscriber, check_body_size,
+    Access, Answer, ChannelInfo, ChannelStats, ClientState, Commit, Confirmation,
+    ConnectionSettings, Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put,
+    Staged, StagedMessages, StagingFailure, Subscriber, check_body_size,
 };
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::record::sections::Sections;
@@ -46,7 +46,7 @@ pub(crate) const CHANNEL: u16 = 1;
 pub(crate) struct Context<'a, B> {
     pub(crate) client: &'a mut ClientState,
     pub(crate) consumers: &'a mut Consumers,
-    pub(crate) config: &'a ConnectionConfig,
+    pub(crate) config: &'a ConnectionSettings,
     pub(crate) terms: &'a Terms,
     pub(crate) broker: &'a mut B,
     pub(crate) now: Timestamp,

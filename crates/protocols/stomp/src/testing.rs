@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport, frame_len};
@@ -39,7 +39,7 @@ impl World {
     pub fn with_peer(settings: Settings, peer: Peer) -> Self {
         let node = FakeNode::new(Timestamp(1_700_000_000_000));
         let mut connection =
-            Connection::new(ID, Arc::new(ConnectionConfig::default()), peer, node.now);
+            Connection::new(ID, Arc::new(ConnectionSettings::default()), peer, node.now);
         connection.configure(Arc::new(settings), Transport::Tcp);
         Self { node, connection, holds_events: false, socket: Socket::default() }
     }

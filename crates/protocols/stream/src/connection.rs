@@ -11,8 +11,9 @@ use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    ChannelInfo, ChannelStats, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Container, ErrorReply, Output, Peer, Put, Watchers, assembly,
+    ChannelInfo, ChannelStats, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionSettings, ConnectionState, Container, ErrorReply, Output, Peer, Put, Watchers,
+    assembly,
 };
 use leveret_model::view::streams::{ErrorCounts, StreamClients};
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
@@ -324,7 +325,7 @@ impl Connection {
 impl Protocol for Connection {
     const NAME: &'static str = crate::NAME;
 
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
         static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         Self {
             shared: Shared {

@@ -1,7 +1,7 @@
 //! The environment of a command, and its possible results.
 
 use leveret_codec::ReplyCode;
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::subscriber::{Consumers, SubscribeContext};
 use leveret_frontend::{
     ChannelException, ChannelStats, ClientState, ConnectionEnd, ErrorReply, Output,
@@ -65,13 +65,13 @@ impl<B: Broker> Context<'_, B> {
             return;
         }
         *self.logs_from = self.now.plus(LOG_PAUSE_MS);
-        self.broker.channel_failed(&ChannelException {
+        self.broker.report(Report::ChannelFailed(&ChannelException {
             user: &self.client.user_name,
             vhost: &self.client.vhost,
             channel: 0,
             method: command_name(key),
             reply: &reply,
-        });
+        }));
     }
 }
 

@@ -4,9 +4,11 @@ use leveret_codec::{Table, Value};
 use leveret_frontend::connection::{
     ConnectionCore, IdleTimeouts, IdleTimer, Login, LoginCredentials, LoginProgress, sasl,
 };
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
-use leveret_frontend::{Answer, ConnectionConfig, ConnectionEnd, ConnectionState, Mechanism, Peer};
+use leveret_frontend::{
+    Answer, ConnectionEnd, ConnectionSettings, ConnectionState, Mechanism, Peer,
+};
 use leveret_model::Timestamp;
 
 use crate::command::{Command, Request};
@@ -56,7 +58,7 @@ impl Handshake {
     }
 
     /// Returns when the client's time for its next step ends. A login has its own timeouts.
-    pub(crate) fn deadline(&self, config: &ConnectionConfig) -> Option<Timestamp> {
+    pub(crate) fn deadline(&self, config: &ConnectionSettings) -> Option<Timestamp> {
         self.login.is_none().then(|| self.step_began_at.plus(config.handshake_timeout_ms))
     }
 
@@ -102,7 +104,7 @@ impl Handshake {
                             .map_err(|code| refuse_sasl(id, code, cx))?;
                     core.mechanism = mechanism;
                     let info = core.info(cx.client, self.state(), terms.client_properties.clone());
-                    cx.broker.identify(crate::NAME, info);
+                    cx.broker.report(Report::Identified { protocol: crate::NAME, info: &info });
                     self.login =
                         Some(Login::start(credentials, None, cx.client, cx.broker, cx.now));
                 }

@@ -101,7 +101,8 @@ impl Intake {
             return Err(Stop::Paused(Progress::Yielded));
         }
         let needed = header.memory(publisher.stream().name.len() + entry.filter_value.len());
-        if let Some(budget) = cx.broker.memory_budget().filter(|_| needed > UNCOUNTED_BYTES_MAX) {
+        if needed > UNCOUNTED_BYTES_MAX {
+            let budget = &cx.broker.environment().memory;
             let new = || {
                 let mut reservation = budget.reservation(MemoryUse::Uploads, Some(cx.client.id));
                 reservation.assign(Holder::Vhost(&cx.client.vhost));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::{Table, Value};
-use leveret_frontend::ConnectionConfig;
+use leveret_frontend::ConnectionSettings;
 use leveret_frontend::connection::LoginCredentials;
 use leveret_model::topology::super_streams::PARTITIONS_MAX;
 use leveret_model::view::streams::ErrorCounts;
@@ -57,7 +57,7 @@ pub struct Address {
 /// The terms on which a connection runs.
 #[derive(Debug)]
 pub(crate) struct Terms {
-    pub(crate) config: Arc<ConnectionConfig>,
+    pub(crate) config: Arc<ConnectionSettings>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) address: Address,
     pub(crate) client_properties: Table,

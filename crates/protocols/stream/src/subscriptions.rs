@@ -354,8 +354,8 @@ impl Subscription {
             let runs = self.surplus.make_contiguous();
             let by_block = runs.chunk_by(|one, next| Arc::ptr_eq(&one.block, &next.block));
             let n_bytes = by_block.map(|runs| runs[0].block.memory()).sum();
-            let budget = cx.broker.memory_budget();
-            self.surplus_charge = budget.map(|budget| budget.charge(MemoryUse::Output, n_bytes));
+            let budget = &cx.broker.environment().memory;
+            self.surplus_charge = Some(budget.charge(MemoryUse::Output, n_bytes));
         }
     }
 

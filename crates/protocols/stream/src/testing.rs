@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::frame::Reader;
@@ -186,7 +186,7 @@ pub struct World {
     /// The settings of further connections.
     pub settings: Settings,
     /// Their other settings.
-    pub config: ConnectionConfig,
+    pub config: ConnectionSettings,
     pub(crate) clients: Vec<(Connection, Socket)>,
 }
 

@@ -1,6 +1,6 @@
 //! The message operations of the management API: publish, put, get and peek.
 //!
-//! All but peek go through a [`leveret_frontend::InternalClient`], so permissions, limits and
+//! All but peek go through a [`leveret_frontend::LocalClient`], so permissions, limits and
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
 pub(crate) mod memory_wait;

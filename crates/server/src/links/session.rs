@@ -5,7 +5,7 @@ use crate::admin::internal_client::memory_wait::MemoryWait;
 use crate::clock::Clock;
 use crate::net::connection_log::SpanFields;
 use crate::net::deadline::Deadline;
-use leveret_frontend::InternalClient;
+use leveret_frontend::LocalClient;
 use leveret_frontend::memory::MemoryBudget;
 use leveret_links::{LinkError, LocalSession};
 use leveret_node::{ClientSession, OutputState};
@@ -29,7 +29,7 @@ const STALE_TEXT: &str = "this node was out of its cluster, and the unread deliv
 pub(super) struct LinkSession(Option<Driver>);
 
 struct Driver {
-    session: ClientSession<InternalClient>,
+    session: ClientSession<LocalClient>,
     clock: Arc<Clock>,
     timer: Deadline,
     memory: Arc<MemoryBudget>,
@@ -45,7 +45,7 @@ struct Driver {
 impl LinkSession {
     /// Wraps a new session. `connected` is dropped when it disconnects.
     pub(super) fn new(
-        mut session: ClientSession<InternalClient>,
+        mut session: ClientSession<LocalClient>,
         memory: Arc<MemoryBudget>,
         clock: Arc<Clock>,
         span: Span,
@@ -74,7 +74,7 @@ impl LinkSession {
 }
 
 impl LocalSession for LinkSession {
-    fn client(&mut self) -> &mut InternalClient {
+    fn client(&mut self) -> &mut LocalClient {
         self.driver().session.protocol_mut()
     }
 
@@ -121,7 +121,7 @@ impl Driver {
         let (now, sent) = (self.clock.now(), self.session.output().total());
         let next_bytes = self.session.protocol().next_request_bytes();
         let retry_at = self.memory_wait.retry_at(&self.memory, next_bytes, now);
-        let can_receive = |session: &ClientSession<InternalClient>| {
+        let can_receive = |session: &ClientSession<LocalClient>| {
             retry_at.is_none() && session.protocol().has_work() && session.wants_read(now)
         };
         let receives = can_receive(&self.session);

@@ -28,7 +28,7 @@ use leveret_frontend::Output;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;

@@ -25,7 +25,7 @@ use leveret_config::Config;
 use leveret_engine::view::BoxFuture;
 use leveret_management::Management;
 use leveret_management::service_bus::service_bus_router;
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;

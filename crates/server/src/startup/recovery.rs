@@ -110,9 +110,10 @@ fn new_node(
     let memory_bytes = Thresholds::of(config, resources::memory_total()).memory;
     state.topology.set_capacity(Capacity { memory_bytes, stopwatch: thread_time });
     state.topology.set_relaxed_redeclares(config.quorum_relaxed_checks_on_redeclaration);
+    let settings = connection_config(config);
     let config = NodeConfig {
         name: config.node_name.as_str().into(),
-        connection: connection_config(config),
+        connection: settings.clone().into(),
         seed: random(),
         connection_max: limit(config.amqp.connection_max),
         login_failures_max: login_failures_max(config),
@@ -123,6 +124,8 @@ fn new_node(
         keeps_messages: true,
     };
     let node = Node::new(config, now);
+    // `NodeConfig` carries only the released settings.
+    node.environment().set_settings(settings);
     node.set_blocking_runner(run_blocking);
     node
 }

@@ -102,7 +102,7 @@ fn apply(
     if let Some((current, keys)) = tokens {
         current.trust(keys);
     }
-    server.node().set_connection_config(connection_config(&new));
+    server.node().environment().set_settings(connection_config(&new));
     server.node().set_login_failures_max(login_failures_max(&new));
     server.set_feature_level_max(new.cluster.feature_level_max);
     server.live.view.set_thresholds(Thresholds::of(&new, resources::memory_total()));

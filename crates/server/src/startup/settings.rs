@@ -2,7 +2,7 @@
 
 use crate::config::tls::TlsService;
 use leveret_config::Config;
-use leveret_frontend::{ConnectionConfig, Mechanism};
+use leveret_frontend::{ConnectionSettings, Mechanism};
 
 /// Converts a limit of the configuration, where 0 means unlimited.
 pub(super) fn limit(value: u64) -> Option<u64> {
@@ -18,7 +18,7 @@ pub(crate) fn login_failures_max(config: &Config) -> Option<u32> {
 const TOKEN_FRAME_MAX: u32 = 65_536;
 
 /// Returns the settings for new client connections.
-pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
+pub(crate) fn connection_config(config: &Config) -> ConnectionSettings {
     let amqp = &config.amqp;
     let named = amqp.auth_mechanisms.iter().filter_map(|name| Mechanism::parse(name));
     let mut mechanisms: Vec<Mechanism> = named.collect();
@@ -28,7 +28,7 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
             mechanisms.push(Mechanism::External);
         }
     }
-    ConnectionConfig {
+    ConnectionSettings {
         product_version: amqp.product_version.clone(),
         cluster_name: config.cluster_name.clone(),
         mechanisms,
@@ -46,6 +46,6 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
             .then_some(amqp.consumer_max_per_channel),
         default_consumer_prefetch: amqp.default_consumer_prefetch,
         consumer_timeout_ms: limit(amqp.consumer_timeout),
-        ..ConnectionConfig::default()
+        ..ConnectionSettings::default()
     }
 }

@@ -167,10 +167,12 @@ impl Server {
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
         if config.mqtt.set_client_id_annotation {
-            node.authenticator().reserve_header(leveret_protocol_mqtt::CLIENT_ID_HEADER);
+            node.environment()
+                .reserved_header
+                .get_or_init(|| leveret_protocol_mqtt::CLIENT_ID_HEADER);
         }
         if let Some(interceptors) = super::interceptors::configured(config) {
-            node.authenticator().set_interceptors(interceptors);
+            node.environment().interceptors.get_or_init(|| interceptors);
         }
         let sockets = resources::sockets_max(resources::descriptor_limit());
         let peer_tls = cluster.and_then(|cluster| cluster.settings.tls.clone());

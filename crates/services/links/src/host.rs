@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Context;
 
-use leveret_frontend::InternalClient;
+use leveret_frontend::LocalClient;
 use leveret_model::QueueId;
 use leveret_model::link::LinkProgress;
 use leveret_model::topology::BindingWatch;
@@ -71,7 +71,7 @@ pub trait Host: Send + Sync {
 #[doc(hidden)]
 pub trait LocalSession: Send {
     /// Returns the client, which queues the requests and the results.
-    fn client(&mut self) -> &mut InternalClient;
+    fn client(&mut self) -> &mut LocalClient;
     /// Lets the broker process requests, events and timers, and deliver while there is room.
     /// Returns whether anything happened. If not, the task is woken when it can.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> bool;

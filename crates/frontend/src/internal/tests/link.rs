@@ -7,7 +7,7 @@ use crate::declarer::TopologyRequest;
 
 /// Returns a link whose first channel is open, with `n` messages in `q`.
 fn link(n: usize) -> Fixture {
-    let mut f = Fixture::unopened(ConnectionConfig::default(), |_| ());
+    let mut f = Fixture::unopened(ConnectionSettings::default(), |_| ());
     let (client_properties, login) = (Table::new(), None);
     f.client.introduce(Introduction { client_properties, login, channel_max: 0, frame_max: 0 });
     f.client.submit(Request::Open { vhost: "/".into() });
@@ -133,7 +133,7 @@ fn requests_and_deliveries_count_as_traffic() {
 #[test]
 fn link_keeps_the_reserved_header() {
     let mut f = link(0);
-    f.node.reserved_header = Some("sender");
+    f.node.environment.reserved_header = "sender".into();
     let publish = Publish { properties: with_claims(), ..message("", "q") };
     exchange(&mut f, 1, Request::Publish(publish));
     f.client.submit(Request::Get { queue: "q".into(), no_ack: true });

@@ -10,7 +10,7 @@ use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, LinkFlow, LockId, LockRequest, LockResult,
     LockSettlement, Outgoing, Role, SubscribeContext, Subscription,
 };
-use leveret_frontend::{Answer, ChannelStats, ClientState, ConnectionConfig, Peer};
+use leveret_frontend::{Answer, ChannelStats, ClientState, ConnectionSettings, Peer};
 
 use super::annotations::{consumer, next};
 use crate::client::NodeBroker;
@@ -43,7 +43,7 @@ impl Receiver {
         let topology = world.node(machine).unwrap().state().topology().read();
         state.set_user(Arc::clone(topology.user("guest").unwrap()));
         state.vhost = "/".into();
-        let consumers = Consumers::new(Arc::new(ConnectionConfig::default()), Role::Application);
+        let consumers = Consumers::new(Arc::new(ConnectionSettings::default()), Role::Application);
         Self { client, state, consumers, stats: ChannelStats::default() }
     }
 

@@ -3,7 +3,7 @@
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
 use leveret_frontend::ChannelException;
-use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::contract::{Broker, Call, Report};
 
 use crate::channel::method_names::method_name;
 use crate::channel::{Channel, PendingCall, State};
@@ -29,13 +29,13 @@ impl Channel {
     ) {
         self.flush_confirms_before_close(context);
         let reply = error.reply();
-        context.broker.channel_failed(&ChannelException {
+        context.broker.report(Report::ChannelFailed(&ChannelException {
             user: &context.shared.client.user_name,
             vhost: &context.shared.client.vhost,
             channel: self.key.number,
             method: method_name(self.method),
             reply: &reply,
-        });
+        }));
         let (class_id, method_id) = self.method;
         let close = channel::Close {
             reply_code: reply.code.0,

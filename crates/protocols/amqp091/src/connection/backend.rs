@@ -4,7 +4,7 @@
 use leveret_codec::amqp::connection;
 use leveret_frontend::Output;
 use leveret_frontend::connection::TokenRenewal;
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Protocol};
 use leveret_model::Timestamp;
 
 use crate::connection::{Connection, Phase};

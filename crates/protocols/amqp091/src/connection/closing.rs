@@ -2,7 +2,7 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{put_method, short_string};
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Protocol};
 use leveret_frontend::{ConnectionEnd, Output};
 use leveret_model::Timestamp;
 

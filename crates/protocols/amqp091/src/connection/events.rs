@@ -16,15 +16,15 @@ use crate::limits::UNREAD_REPLIES_BYTES_MAX;
 
 impl Connection {
     /// Handles an event from the node. Events for closed channels are dropped.
-    pub fn event<B: Broker>(
+    pub(super) fn on_event<B: Broker>(
         &mut self,
-        event: impl Into<Event>,
+        event: Event,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
     ) {
         self.shared.now = now;
-        match event.into() {
+        match event {
             Event::Settled(confirm) => {
                 self.on_channel(confirm.channel, now, broker, out, |channel, context| {
                     channel.on_confirm(&confirm, context)
@@ -90,7 +90,7 @@ impl Connection {
 
     /// Publishes a message directly to a queue, bypassing exchanges and permission checks. Does
     /// nothing if channel `number` is not open. For messages that the broker itself moves.
-    pub fn put<B: Broker>(
+    pub(super) fn put_on<B: Broker>(
         &mut self,
         number: u16,
         put: &Put<'_>,

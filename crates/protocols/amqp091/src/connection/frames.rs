@@ -3,7 +3,7 @@
 
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Protocol};
 use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
 use leveret_frontend::{Output, format_octets};
 use leveret_model::Timestamp;

@@ -2,7 +2,7 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::put_method;
-use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::contract::{Broker, Call, Protocol};
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_frontend::{ConnectionEnd, Output};
 use leveret_model::{Command, Timestamp};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{Consumers, Role};
-use leveret_frontend::{Answer, ClientState, ConnectionConfig, Output, Peer};
+use leveret_frontend::{Answer, ClientState, ConnectionSettings, Output, Peer};
 use leveret_model::{ChannelKey, ConnectionId, Timestamp};
 
 /// The capabilities that the client declared.
@@ -27,7 +27,7 @@ pub(crate) struct Capabilities {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) client: ClientState,
-    pub(crate) config: Arc<ConnectionConfig>,
+    pub(crate) config: Arc<ConnectionSettings>,
     pub(crate) capabilities: Capabilities,
     /// The negotiated frame size limit; 0 means unlimited.
     pub(crate) frame_max: u32,
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         id: ConnectionId,
-        config: Arc<ConnectionConfig>,
+        config: Arc<ConnectionSettings>,
         peer: Peer,
         now: Timestamp,
     ) -> Self {

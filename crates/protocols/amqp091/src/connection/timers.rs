@@ -3,7 +3,7 @@
 
 use leveret_codec::put_heartbeat;
 use leveret_frontend::connection::Expiry;
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Protocol};
 use leveret_frontend::subscriber::Input;
 use leveret_frontend::{ConnectionEnd, ErrorReply, Output};
 use leveret_model::Timestamp;
@@ -13,9 +13,12 @@ use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
 
 impl Connection {
-    /// Runs the timers. Required once [`next_deadline`](Self::next_deadline) is reached, and
-    /// harmless at any other time.
-    pub fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+    pub(super) fn run_timers<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
         self.shared.now = now;
         self.replay_deferred(now, broker, out);
         let input = self.core.track_backpressure(self.wants_read(), out, now);
@@ -35,9 +38,7 @@ impl Connection {
         }
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Timestamp> {
+    pub(super) fn next_timer(&self) -> Option<Timestamp> {
         match self.phase {
             Phase::AwaitingClose { until, .. } => Some(until),
             Phase::Closed | Phase::ClosingByClient => None,

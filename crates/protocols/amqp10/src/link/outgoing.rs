@@ -5,7 +5,7 @@
 
 use leveret_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
 use leveret_frontend::{ClientState, Output};
 use leveret_model::drops::DropCause;
@@ -393,5 +393,10 @@ impl Outgoing {
 #[cold]
 fn count_dropped_reply<B: Broker>(record: &Record<'_>, client: &ClientState, broker: &mut B) {
     let dropped = NewRecord { expires_at: None, ..record.to_new() };
-    broker.dropped_message(&client.vhost, record.exchange(), &dropped, DropCause::Refused);
+    broker.report(Report::Dropped {
+        vhost: &client.vhost,
+        exchange: record.exchange(),
+        record: &dropped,
+        cause: DropCause::Refused,
+    });
 }

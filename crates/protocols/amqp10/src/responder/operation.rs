@@ -278,7 +278,7 @@ impl<B: Broker> Operation<'_, '_, B> {
             named_messages(body, "lock-tokens", |it| it.as_uuid().map(LockToken::from_uuid))?;
         // An older node gives random holders, and the holder in a session is its owner.
         let topology = self.cx.broker.topology();
-        let names_queue = self.cx.broker.queue_format() >= QueueFormat::V4
+        let names_queue = self.cx.broker.environment().level.queue_format() >= QueueFormat::V4
             && topology.queue_by_id(queue).is_some_and(|it| !it.requires_session());
         if names_queue && tokens.iter().any(|token| token.is_of_other_queue(queue)) {
             return Err(lock_lost());
@@ -382,7 +382,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         run: CancelRun,
     ) -> Handled<Step> {
         let cancellation = self.cx.plan(|env| Cancellation::plan(place, numbers, run, env))?;
-        if self.cx.broker.queue_format() < QueueFormat::V4 {
+        if self.cx.broker.environment().level.queue_format() < QueueFormat::V4 {
             return self
                 .look_up(cancellation.blind_removals().map(Some), Then::Reply(Reply::empty()));
         }

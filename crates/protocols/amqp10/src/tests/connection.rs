@@ -3,7 +3,7 @@
 use leveret_amqp10::{Begin, Close, Detach, End, ProtocolHeader, SaslInit, SaslResponse};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
-use leveret_frontend::{ConnectionConfig, ConnectionEnd, Mechanism, Peer};
+use leveret_frontend::{ConnectionEnd, ConnectionSettings, Mechanism, Peer};
 
 use super::*;
 use crate::limits::{ATTACH_BYTES_MAX, CLOSE_WAIT_MS, INITIAL_FRAME_MAX};
@@ -23,7 +23,7 @@ fn each_mechanism_logs_in_only_under_its_conditions() {
     let world = |loopback, certificate: Option<&str>| {
         let peer =
             Peer { loopback, certificate_name: certificate.map(Into::into), ..Peer::default() };
-        let config = ConnectionConfig { mechanisms: mechanisms.clone(), ..Default::default() };
+        let config = ConnectionSettings { mechanisms: mechanisms.clone(), ..Default::default() };
         World::new(settings.clone(), config, peer)
     };
     let table = b"\x05LOGINS\0\0\0\x05guest\x08PASSWORDS\0\0\0\x05guest";
@@ -54,7 +54,7 @@ fn large_frame_or_silence_ends_the_handshake() {
     world.send([(INITIAL_FRAME_MAX + 1).to_be_bytes(), [2, 1, 0, 0]].concat());
     assert!(world.connection.is_closed());
     let mut world = World::local(Settings::default());
-    world.pass(ConnectionConfig::default().handshake_timeout_ms);
+    world.pass(ConnectionSettings::default().handshake_timeout_ms);
     assert_eq!(world.connection.end(), ConnectionEnd::HandshakeTimeout);
 }
 

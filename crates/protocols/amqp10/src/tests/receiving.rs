@@ -2,7 +2,7 @@
 
 use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
 use leveret_frontend::contract::{Event, Protocol as _};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 
 use super::*;
 use crate::limits::{
@@ -189,7 +189,7 @@ fn single_active_consumer_makes_way_after_its_timeout() {
 
 #[test]
 fn session_has_a_limited_number_of_consumers() {
-    let config = ConnectionConfig { consumer_max_per_channel: Some(1), ..Default::default() };
+    let config = ConnectionSettings { consumer_max_per_channel: Some(1), ..Default::default() };
     let peer = Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() };
     let mut world = World::new(Settings::default(), config, peer);
     world.open(&Open::default());
@@ -200,7 +200,7 @@ fn session_has_a_limited_number_of_consumers() {
     world.put(Detach { handle: 1, closed: true, error: None });
     world.put(receiver(3, "/queues/q"));
     assert_eq!(world.lines()[..2], ["detach", "attach"]);
-    world.node.queue_format = leveret_model::format::QueueFormat::V2;
+    world.node.environment.level.set(2);
     world.put(receiver(4, "/queues/q"));
     assert_eq!(world.lines()[..1], ["attach"], "a held level has no limit");
 }

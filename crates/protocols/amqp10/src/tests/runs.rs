@@ -1,7 +1,7 @@
 //! Runs of transfers, deliveries and settlements have the effects of the same ones taken singly.
 
 use leveret_amqp10::{Begin, Detach, Header, SenderSettleMode};
-use leveret_frontend::ConnectionConfig;
+use leveret_frontend::ConnectionSettings;
 use leveret_frontend::contract::Protocol as _;
 use leveret_frontend::testing::loopback_peer;
 use leveret_model::BODY_BY_REFERENCE;
@@ -49,7 +49,7 @@ prop_compose! {
 
 /// Returns a world with two sessions, whose first has the queue and all links.
 fn world(settle_mode: SenderSettleMode, max_message_size: u64) -> World {
-    let config = ConnectionConfig { max_message_size, ..ConnectionConfig::default() };
+    let config = ConnectionSettings { max_message_size, ..ConnectionSettings::default() };
     let mut world = World::new(Settings::default(), config, loopback_peer());
     world.open(&Open::default());
     let mut begin = Vec::new();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use leveret_amqp10::{BATCH_FORMAT, Begin, Detach, MapBuf, Source, put_value};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker as _, Event};
-use leveret_frontend::{ConnectionConfig, Peer};
+use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_service_bus::{Description, EntityPlan, Planner, SasKey, SasKeys};
 
@@ -68,7 +68,7 @@ fn create(world: &mut World, plan: impl FnOnce(Planner<'_>) -> EntityPlan) {
 /// Returns a world with the queue `q`, and a client that has asked for an anonymous session.
 fn anonymous(settings: Settings) -> World {
     let peer = Peer { loopback: true, ..Peer::default() };
-    let config = ConnectionConfig { heartbeat: 0, ..ConnectionConfig::default() };
+    let config = ConnectionSettings { heartbeat: 0, ..ConnectionSettings::default() };
     let mut world = World::new(settings, config, peer);
     let description = Description { lock_duration_ms: LOCK_MS, ..Description::default() };
     create(&mut world, |it| it.create_queue("q", &description).unwrap());
@@ -212,7 +212,7 @@ fn connection_without_a_token_has_no_rights_and_is_closed() {
         world.put(attach);
         assert_eq!(answers(&mut world), REFUSED);
     }
-    world.pass(ConnectionConfig::default().handshake_timeout_ms);
+    world.pass(ConnectionSettings::default().handshake_timeout_ms);
     assert_eq!(answers(&mut world), ["close amqp:unauthorized-access"]);
 }
 

@@ -4,7 +4,7 @@ use leveret_amqp10::{
     Begin, Coordinator, Detach, End, MapBuf, Modified, Outcome, TransactionCommand,
     TransactionalState, put_value,
 };
-use leveret_frontend::ConnectionConfig;
+use leveret_frontend::ConnectionSettings;
 use leveret_frontend::contract::{Event, Protocol as _};
 use leveret_frontend::limits::{BUFFERED_INPUT_WAIT_MS, TRANSACTION_BYTES_MAX};
 use leveret_frontend::testing::loopback_peer;
@@ -141,7 +141,7 @@ impl World {
 /// Returns a client that holds the delivery 0 of `q` and has a link to `out`, which takes at most
 /// two messages.
 fn relay(arguments: &[(&str, leveret_codec::Value)]) -> World {
-    let config = ConnectionConfig { heartbeat: 0, ..ConnectionConfig::default() };
+    let config = ConnectionSettings { heartbeat: 0, ..ConnectionSettings::default() };
     let mut world = World::new(Settings::default(), config, loopback_peer());
     world.open(&Open::default());
     world.declare("quorum", arguments);

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
-use leveret_frontend::{ChannelStats, ConnectionConfig, Subscriber};
+use leveret_frontend::{ChannelStats, ConnectionSettings, Subscriber};
 use leveret_model::{BrokerError, ChannelKey, ConsumerId, Delivery, QueueId, QueueMeta, Timestamp};
 use smallvec::SmallVec;
 
@@ -66,7 +66,7 @@ impl TaggedRun {
 }
 
 impl Consuming {
-    pub(super) fn new(key: ChannelKey, prefetch: u16, config: Arc<ConnectionConfig>) -> Self {
+    pub(super) fn new(key: ChannelKey, prefetch: u16, config: Arc<ConnectionSettings>) -> Self {
         Self {
             subscriber: Subscriber::new(key, prefetch),
             consumers: Consumers::new(config, Role::Application),

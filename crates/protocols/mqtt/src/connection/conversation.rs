@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_codec::ReplyCode;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{
-    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionEnd, MessageCounters, Output,
+    Answer, ChannelInfo, ClientState, ConnectionEnd, ConnectionSettings, MessageCounters, Output,
     check_body_size,
 };
 use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
@@ -60,7 +60,7 @@ struct Exchanges {
 }
 
 impl Conversation {
-    pub(super) fn new(config: Arc<ConnectionConfig>) -> Self {
+    pub(super) fn new(config: Arc<ConnectionSettings>) -> Self {
         let (opening, plan, session, subscriptions, scans, exchanges) = Default::default();
         let phase = Phase::New;
         Self {
@@ -301,7 +301,7 @@ impl Conversation {
         let Some(completions) = self.deliveries.in_flight.completions() else { return };
         let Some(lookup) = completions.take_request() else { return };
         let queue = self.session.as_ref().and_then(MqttSession::queue);
-        match queue.filter(|_| cx.broker.supports_send_ids()) {
+        match queue.filter(|_| cx.broker.environment().level.supports_send_ids()) {
             Some(queue) => _ = cx.call(Call::Lookup { queue, ticket: 0, lookup }),
             None => completions.forget_oldest(),
         }
@@ -547,7 +547,7 @@ fn qos2_state(
     let (released, reserved) = (deliveries.in_flight.released(), deliveries.in_flight.reserved());
     let labels = publishes.and_then(|publishes| publishes.labels(has_ended));
     // Labels prove the feature level too, of which this node may not have learned yet.
-    let is_extended = labels.is_some() || broker.supports_send_ids();
+    let is_extended = labels.is_some() || broker.environment().level.supports_send_ids();
     let completed = if is_extended { deliveries.in_flight.completed() } else { Vec::new() };
     Qos2State { owner: None, received, released, reserved, labels, completed }
 }

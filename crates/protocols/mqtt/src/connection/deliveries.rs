@@ -8,10 +8,10 @@ mod copies;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_frontend::contract::Broker;
+use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::limits::VISIBILITY_GRACE_MS;
 use leveret_frontend::subscriber::{Input, SubscribeContext, Tags};
-use leveret_frontend::{ConnectionConfig, ConsumerInfo, MessageCounters, Output, Subscriber};
+use leveret_frontend::{ConnectionSettings, ConsumerInfo, MessageCounters, Output, Subscriber};
 use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
 use tracing::warn;
 
@@ -30,7 +30,7 @@ use crate::message::outbound::{Header, Stored};
 use crate::store::entry::Released;
 
 pub(super) struct Deliveries {
-    config: Arc<ConnectionConfig>,
+    config: Arc<ConnectionSettings>,
     /// Absent until the client subscribes, and after its end.
     pub(super) consuming: Option<Box<Consuming>>,
     pub(super) waiting: VecDeque<TaggedRun>,
@@ -89,7 +89,7 @@ enum Sent {
 }
 
 impl Deliveries {
-    pub(super) fn new(config: Arc<ConnectionConfig>) -> Self {
+    pub(super) fn new(config: Arc<ConnectionSettings>) -> Self {
         Self {
             config,
             consuming: None,
@@ -359,7 +359,7 @@ impl Deliveries {
             let how = match fate {
                 Fate::Done => Settlement::Ack,
                 Fate::Skipped { queue } => {
-                    cx.broker.count_skipped(queue, n.into());
+                    cx.broker.report(Report::Skipped(queue, n.into()));
                     Settlement::Ack
                 }
                 Fate::Oversized { shared_queue } => {

@@ -29,7 +29,7 @@ pub(super) fn start<B: Broker>(connect: &Connect<'_>, cx: &Turn<'_, B>) -> Resul
     let settings = &cx.hub.settings;
     let refused = |text| Fault::new(Reason::BAD_CREDENTIALS, text);
     let of_port =
-        || mapped(&cx.broker.topology(), PORT_VHOSTS, &cx.broker.local_port().to_string());
+        || mapped(&cx.broker.topology(), PORT_VHOSTS, &cx.broker.socket().local_port.to_string());
     let with_password = |name: &str, password: &[u8]| match name
         .rsplit_once(':')
         .filter(|_| !settings.ignore_colons_in_username)

@@ -64,7 +64,7 @@ impl Opening {
         cx: &mut Turn<'_, B>,
     ) -> Result<Self, Fault> {
         let Connect { client_id, is_clean_start, properties: given, .. } = *connect;
-        if !cx.broker.supports_sections() {
+        if !cx.broker.environment().level.supports_sections() {
             let text = "MQTT needs feature level 2: upgrade all nodes, and do not limit the level \
                         with cluster.feature_level_max";
             return Err(Fault::new(Reason::UNAVAILABLE, text));
@@ -187,7 +187,7 @@ impl Opening {
             matches!(record.state, SessionState::Connected(_))
                 || self.is_clean_start && record.expiry_s > 0
         };
-        if cx.broker.is_overtaken() && previous.is_some_and(would_end) {
+        if cx.broker.socket().is_overtaken && previous.is_some_and(would_end) {
             let text = "the client has closed its connection while its CONNECT was waiting";
             return Err(Fault::new(Reason::UNAVAILABLE, text));
         }
@@ -345,8 +345,8 @@ pub(super) fn packet_bytes_max(connect: &Connect<'_>) -> usize {
 fn read_store<B: Broker>(cx: &Turn<'_, B>) -> Stage {
     let store = cx.hub.store(&cx.client.vhost, &cx.broker.topology());
     let has_stream = store.lock().stream.is_some();
-    let is_behind =
-        cx.broker.process().is_some() || has_stream && !store.lock().journal.has_synced();
+    let is_behind = cx.broker.environment().process.is_some()
+        || has_stream && !store.lock().journal.has_synced();
     let ticket = is_behind.then(|| {
         let waker = cx.broker.waker(cx.client.key());
         store.lock().journal.sync(Some(&waker))

@@ -160,7 +160,7 @@ impl Publishes {
         cx: &mut Turn<'_, B>,
     ) -> Result<Flow, Fault> {
         let Publish { id, message: Message { qos, topic, payload, retain, .. }, .. } = *publish;
-        if retain && cx.broker.process().is_some() {
+        if retain && cx.broker.environment().process.is_some() {
             let (check, connected_at) = (&mut self.claim_check, cx.core.connected_at());
             if !check.pass(parts.session, parts.saves, cx.client.id, connected_at, cx.now)? {
                 return Ok(Flow::Repeat);
@@ -210,7 +210,7 @@ impl Publishes {
 
     /// Stored labels prove the feature level, of which this node may not have learned yet.
     fn has_send_ids(&self, broker: &impl Broker) -> bool {
-        self.send_ids.is_some() || broker.supports_send_ids()
+        self.send_ids.is_some() || broker.environment().level.supports_send_ids()
     }
 
     /// Returns the send id of a QoS 2 message, or `None` if it must wait for that.

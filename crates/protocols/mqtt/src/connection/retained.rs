@@ -90,7 +90,7 @@ impl Scans {
         session: &MqttSession,
         cx: &Turn<'_, B>,
     ) -> Option<Ticket> {
-        let is_clustered = cx.broker.process().is_some();
+        let is_clustered = cx.broker.environment().process.is_some();
         let may_wait = session.is_durable() || is_clustered;
         if !may_wait || !self.searches.may_find_any(&self.store.lock()) {
             return None;
@@ -234,7 +234,7 @@ impl Scans {
     ) {
         self.start_second_passes(session, &window, cx);
         self.search_at.take_if(|at| *at <= cx.now);
-        let is_short = cx.broker.memory_budget().is_some_and(|it| it.has_much_unread_output());
+        let is_short = cx.broker.environment().memory.has_much_unread_output();
         let step_bytes =
             if is_short { SHORT_RETAINED_BYTES_PER_STEP } else { RETAINED_BYTES_PER_STEP };
         let has_socket_room = cx.out.len() < BACKED_UP_BYTES.min(step_bytes as usize);
@@ -322,7 +322,7 @@ impl Scans {
             return;
         }
         let is_behind = self.searches.has_unfinished() || window.is_behind() || !cx.out.is_empty();
-        if cx.broker.process().is_some() && (self.late_sync.is_some() || !is_behind) {
+        if cx.broker.environment().process.is_some() && (self.late_sync.is_some() || !is_behind) {
             let ticket = *self.late_sync.get_or_insert_with(|| session.sync());
             if !session.is_done(ticket) {
                 return;

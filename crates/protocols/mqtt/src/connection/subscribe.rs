@@ -384,7 +384,8 @@ pub(super) fn create_queue<B: Broker>(
 }
 
 fn durable_queue<B: Broker>(name: &Arc<str>, cx: &Turn<'_, B>) -> QueueDeclare {
-    let arguments = QueueTerms::new(&cx.hub.settings, cx.broker.process().is_some()).arguments();
+    let arguments =
+        QueueTerms::new(&cx.hub.settings, cx.broker.environment().process.is_some()).arguments();
     QueueDeclare {
         vhost: cx.client.vhost.clone(),
         name: Arc::clone(name),

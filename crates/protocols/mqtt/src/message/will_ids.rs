@@ -35,7 +35,7 @@ impl WillIds {
         stamp: Stamp,
         broker: &mut impl Broker,
     ) -> Option<SendId> {
-        if !broker.supports_send_ids() {
+        if !broker.environment().level.supports_send_ids() {
             return None;
         }
         let sender =

@@ -79,8 +79,8 @@ impl Upkeep {
             return false;
         }
         self.finish_batch();
-        let terms = QueueTerms::new(&hub.settings, broker.process().is_some());
-        let goal = Goal { terms, can_change: broker.supports_queue_changes() };
+        let terms = QueueTerms::new(&hub.settings, broker.environment().process.is_some());
+        let goal = Goal { terms, can_change: broker.environment().level.supports_queue_changes() };
         if self.due.is_empty() && now >= self.search_at {
             self.search(goal, hub, now, broker);
         }

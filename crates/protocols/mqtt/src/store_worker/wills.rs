@@ -63,7 +63,7 @@ impl Wills {
         now: Timestamp,
         broker: &mut impl Broker,
     ) -> Option<Timestamp> {
-        let is_clustered = broker.process().is_some();
+        let is_clustered = broker.environment().process.is_some();
         if !is_clustered {
             self.publish_due(now, settings, now, broker);
         } else if let Some((_, known_until)) =

@@ -65,7 +65,7 @@ fn publish_3(first: u8) -> Vec<u8> {
 fn message_that_one_session_refuses_reaches_the_others_once() {
     for (supports_send_ids, n_copies) in [(true, 1), (false, 2)] {
         let mut world = world_with_a_full_session();
-        world.node.supports_send_ids = supports_send_ids;
+        world.node.environment.level.set(if supports_send_ids { 4 } else { 2 });
         for first in [NEW, RESENT, RESENT] {
             let client = world.resume_3("publisher");
             assert_eq!(world.ask(client, &publish_3(first)), NOTHING);
@@ -181,7 +181,7 @@ fn completed_delivery_is_stored_with_the_session() {
 fn completed_deliveries_are_forgotten_when_their_queue_confirms_and_not_by_age() {
     for (supports_send_ids, n_stored) in [(true, 1), (false, 0)] {
         let mut world = world();
-        world.node.supports_send_ids = supports_send_ids;
+        world.node.environment.level.set(if supports_send_ids { 4 } else { 2 });
         let (client, ..) = world.resume("subscriber");
         world.subscribe(client, "t", 2);
         let sender = world.clean("sender");

@@ -145,7 +145,8 @@ fn only_a_client_that_may_publish_a_will_cancels_it() {
 fn will_above_the_maximum_message_size_is_refused() {
     for (max_message_size, reason) in [(4, 0), (3, 0x95)] {
         let mut world = world();
-        let config = leveret_frontend::ConnectionConfig { max_message_size, ..Default::default() };
+        let config =
+            leveret_frontend::ConnectionSettings { max_message_size, ..Default::default() };
         let client = world.open_with(config);
         assert_eq!(world.ask(client, &with_will(0, 0))[0][3], reason);
     }

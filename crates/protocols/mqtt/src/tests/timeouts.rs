@@ -124,7 +124,7 @@ fn consumer_timeout_disconnects_and_keeps_the_message() {
 fn no_timeout_applies_below_level_3() {
     for key in ["consumer-timeout", "visibility-timeout"] {
         let (mut world, sender) = with_timeout(key);
-        world.node.queue_format = leveret_model::format::QueueFormat::V2;
+        world.node.environment.level.set(2);
         let (client, ..) = world.resume("a");
         world.subscribe(client, "t", 1);
         world.send(sender, &publish(0x32, "t", 1, "m"));

@@ -31,7 +31,7 @@ fn raised_limit_reaches_an_offline_session_up_to_its_own_expiry() {
             [(3600, 50_000, 1), (u32::MAX, 50_000, 1), (3600, 70_000, 0)]
         {
             let mut world = sleeping(10, "t");
-            world.node.changes_queues = changes_queues;
+            world.node.environment.level.set(if changes_queues { 4 } else { 2 });
             world.restart_with(with_expiry(limit_s));
             world.pass(offline_ms);
             assert_eq!(world.has_queue(QUEUE), n_messages > 0);
@@ -50,7 +50,7 @@ fn raised_limit_reaches_a_session_whose_record_has_the_former_limit() {
         let limited = Value::Session(SessionRecord { expiry_s: 10, ..record.clone() });
         store.lock().write_after(Kind::Session, &"a".into(), stamp, Some(limited));
         world.pass(1_000);
-        world.node.changes_queues = changes_queues;
+        world.node.environment.level.set(if changes_queues { 4 } else { 2 });
         world.restart_with(with_expiry(3600));
         world.pass(100_000);
         assert_eq!(world.resume("a").2.len(), 1, "{filter} {changes_queues}");

@@ -150,7 +150,7 @@ fn message_of_another_protocol_arrives_as_amqp_with_its_route() {
 #[test]
 fn filter_cuts_chunks_which_wait_for_credit_within_the_memory_budget() {
     let (mut world, budget) = (World::default(), Arc::new(MemoryBudget::default()));
-    world.node.memory = Some(Arc::clone(&budget));
+    world.node.environment.memory = Arc::clone(&budget);
     let client = with_stream(&mut world, "");
     let entries = ["red", "red", "blue", "", "red"].map(|value| fields().text(value).bytes(b"a"));
     world.send(client, &publish(2, (1..).zip(entries)));

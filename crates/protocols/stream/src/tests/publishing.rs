@@ -174,7 +174,7 @@ fn revoked_permission_ends_a_publisher_at_its_next_frame() {
 fn batch_waits_for_its_memory_and_is_refused_if_it_can_never_fit() {
     let (mut world, budget) = (World::default(), Arc::new(MemoryBudget::default()));
     budget.set_limits(MemoryLimits::new(1 << 20, 1 << 20));
-    world.node.memory = Some(Arc::clone(&budget));
+    world.node.environment.memory = Arc::clone(&budget);
     let client = with_stream(&mut world, "");
     let others = budget.charge(MemoryUse::Messages, 2 << 20);
     let entries = [10, 100_000, 400_000].map(|len| fields().batch(1, &[&vec![0; len]]));

@@ -96,6 +96,6 @@ fn super_stream_is_created_routed_and_deleted_with_late_answers() {
 fn streams_are_refused_below_feature_level_3() {
     let mut world = World::default();
     let client = with_stream(&mut world, "");
-    world.node.supports_send_ids = false;
+    world.node.environment.level.set(2);
     assert_eq!(world.declare(client, 1, ""), code(Code::PreconditionFailed));
 }

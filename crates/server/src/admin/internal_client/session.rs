@@ -1,4 +1,4 @@
-//! Drives an [`InternalClient`] session from async code. It has no socket and no task of its own,
+//! Drives a [`LocalClient`] session from async code. It has no socket and no task of its own,
 //! and lives as long as the request that it serves.
 
 use super::memory_wait::MemoryWait;
@@ -8,7 +8,7 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::AdminError;
 use leveret_frontend::internal::{FetchedMessage, Request, Response};
 use leveret_frontend::memory::MemoryBudget;
-use leveret_frontend::{Confirmation, InternalClient, Put};
+use leveret_frontend::{Confirmation, LocalClient, Put};
 use leveret_node::{ClientSession, Node};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,7 +17,7 @@ use std::task::{Poll, Waker, ready};
 
 /// An open internal connection with one channel. Dropping it disconnects.
 pub(crate) struct InternalSession {
-    session: ClientSession<InternalClient>,
+    session: ClientSession<LocalClient>,
     clock: Arc<Clock>,
     memory: Arc<MemoryBudget>,
 }
@@ -31,7 +31,7 @@ impl InternalSession {
         vhost: &str,
         confirm: bool,
     ) -> Result<Self, AdminError> {
-        let mut session = node.open_internal_session::<InternalClient>(user, clock.now());
+        let mut session = node.open_internal_session::<LocalClient>(user, clock.now());
         let memory = Arc::clone(node.memory());
         session.protocol_mut().limit_message_size(memory.limits().overdraft);
         let mut session = Self { session, clock: Arc::clone(clock), memory };
@@ -55,7 +55,7 @@ impl InternalSession {
 
     /// Publishes a message directly to a queue, at once. It takes the next confirm tag.
     pub(crate) fn put(&mut self, put: &Put<'_>, sections: Sections<'_>) {
-        self.session.put_with(InternalClient::CHANNEL, put, sections, self.clock.now());
+        self.session.put_with(LocalClient::CHANNEL, put, sections, self.clock.now());
     }
 
     /// Fetches one message, or `None` if the queue has no ready message.
@@ -72,7 +72,7 @@ impl InternalSession {
 
     /// Waits for the next publisher confirm.
     pub(crate) async fn next_confirm(&mut self) -> Result<Confirmation, AdminError> {
-        self.wait_for(InternalClient::next_confirm).await
+        self.wait_for(LocalClient::next_confirm).await
     }
 
     /// Returns whether the mandatory message that was just confirmed was returned as unroutable.
@@ -88,13 +88,13 @@ impl InternalSession {
 
     async fn call(&mut self, request: Request) -> Result<Response, AdminError> {
         self.submit(request);
-        self.wait_for(InternalClient::next_response).await
+        self.wait_for(LocalClient::next_response).await
     }
 
     /// Runs the session, including its timers, until `take` yields a value or the client fails.
     async fn wait_for<T>(
         &mut self,
-        take: fn(&mut InternalClient) -> Option<T>,
+        take: fn(&mut LocalClient) -> Option<T>,
     ) -> Result<T, AdminError> {
         let mut timer = pin!(tokio::time::sleep_until(self.clock.instant(self.clock.now())));
         poll_fn(|cx| {
@@ -114,12 +114,12 @@ impl InternalSession {
     /// then wakes `waker`.
     fn run<T>(
         &mut self,
-        take: fn(&mut InternalClient) -> Option<T>,
+        take: fn(&mut LocalClient) -> Option<T>,
         waker: &Waker,
     ) -> Option<Result<T, AdminError>> {
         loop {
             let now = self.clock.now();
-            let can_receive = |session: &ClientSession<InternalClient>| {
+            let can_receive = |session: &ClientSession<LocalClient>| {
                 session.protocol().has_work() && session.wants_read(now)
             };
             if can_receive(&self.session) {

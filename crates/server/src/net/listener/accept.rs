@@ -10,7 +10,7 @@ use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use crate::net::workers::{Socket, Workers};
 use leveret_client::socket;
 use leveret_frontend::contract::Protocol;
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 use mio::net::TcpStream;
 use socket2::SockRef;
 use std::io;

@@ -1,4 +1,4 @@
-//! The end of a link at its own broker, which passes values to an [`InternalClient`] instead of
+//! The end of a link at its own broker, which passes values to a [`LocalClient`] instead of
 //! frames to a socket. Hot path.
 //!
 //! The link's task runs the broker's side of the connection too, in each step.
@@ -16,7 +16,7 @@ use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::internal::{
     DeliveredRun, Introduction, Login, PackedMessage, Request, Response,
 };
-use leveret_frontend::{Confirmation, ConnectionEnd, ErrorReply, InternalClient};
+use leveret_frontend::{Confirmation, ConnectionEnd, ErrorReply, LocalClient};
 use leveret_model::Settlement;
 
 use super::control::{Control, Outlet, closed};
@@ -122,7 +122,7 @@ impl Local {
         let mut has_read = false;
         let is_readable = self.session.take_output();
         if is_readable == Ok(true) {
-            for channel in 1..=InternalClient::LINK_CHANNEL_MAX {
+            for channel in 1..=LocalClient::LINK_CHANNEL_MAX {
                 has_read |= self.read_channel(channel, control, &mut handle)?;
             }
         }
@@ -209,12 +209,12 @@ impl Local {
 impl Outlet for Local {
     fn send(&mut self, channel: u16, method: &AMQPClass) {
         // The connection's own requests follow those of its first channel.
-        self.push(channel.max(InternalClient::CHANNEL), methods::request(method));
+        self.push(channel.max(LocalClient::CHANNEL), methods::request(method));
     }
 }
 
 /// Returns the limits that a handshake with the broker would result in.
-fn agree(client: &InternalClient, endpoint: &Endpoint, identity: Identity) -> Agreed {
+fn agree(client: &LocalClient, endpoint: &Endpoint, identity: Identity) -> Agreed {
     let (config, options) = (client.config(), endpoint.options());
     let offered = match config.frame_max {
         limit if limit == 0 || identity == Identity::Login => limit,

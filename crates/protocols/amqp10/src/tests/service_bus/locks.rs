@@ -23,7 +23,7 @@ fn reconnect(world: &mut World) {
     world.connection.closed(world.node.now, &mut world.node);
     world.node.connection_gone(ID);
     world.send([]);
-    let config = Arc::new(ConnectionConfig { heartbeat: 0, ..ConnectionConfig::default() });
+    let config = Arc::new(ConnectionSettings { heartbeat: 0, ..ConnectionSettings::default() });
     let peer = Peer { loopback: true, ..Peer::default() };
     world.connection = Connection::new(ID, config, peer, world.node.now);
     world.connection.configure(with_keys(), Transport::Tcp);

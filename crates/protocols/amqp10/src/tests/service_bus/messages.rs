@@ -95,7 +95,7 @@ fn oversized_message_is_rejected_and_its_link_goes_on() {
     let mut world = with_token();
     world.attach(&sender(TO_QUEUE, Some("q")));
     let part = vec![0; 100_000];
-    let n_parts = ConnectionConfig::default().max_message_size as usize / part.len() + 3;
+    let n_parts = ConnectionSettings::default().max_message_size as usize / part.len() + 3;
     for _ in 0..n_parts {
         world.transfer(Transfer { more: true, ..transfer(TO_QUEUE, 0) }, &part);
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leveret_codec::Properties;
 use leveret_engine::{Table, Timestamp, Value, link};
-use leveret_protocol::Connection;
+use leveret_protocol::connection::Connection;
 
 use super::{Closure, Delivery, Event, Fields, Outgoing, Style, Subscription, Transacted, Wire};
 use crate::node::Node;
