@@ -71,6 +71,8 @@ mod protocol;
 mod publisher;
 mod renamed;
 mod route_cache;
+#[doc(hidden)]
+pub mod shell;
 mod small_map;
 mod stats;
 #[doc(hidden)]

@@ -88,3 +88,12 @@ pub const TIMED_OUT_RANGES_MAX: usize = 1024;
 /// The duration in milliseconds of a session lock in a queue without a visibility timeout.
 #[doc(hidden)]
 pub const SESSION_LOCK_DEFAULT_MS: u64 = 60_000;
+
+/// The silence in milliseconds after which a connection closes that has sent a refusal. Closing
+/// with unread input would reset the connection, and the client might not see the frame.
+#[doc(hidden)]
+pub const DRAIN_SILENCE_MS: u64 = 100;
+
+/// The longest time in milliseconds for which input is discarded in that way.
+#[doc(hidden)]
+pub const DRAIN_MS_MAX: u64 = 3_000;

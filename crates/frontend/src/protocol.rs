@@ -2,6 +2,9 @@
 //!
 //! # Implementing it
 //!
+//! A protocol with one channel implements `shell::Wire` instead. Its `Shell` then makes the calls
+//! for input, alarms, timers and reports.
+//!
 //! A connection holds a `ClientState`, a `ConnectionCore` and a `Consumers`, which finds the
 //! channel of a delivery. Each of its channels, or the only one, holds a `Publisher`, a
 //! `Subscriber`, a `Declarer`, an `Operations` and a `ChannelStats`. `Protocol::event` handles

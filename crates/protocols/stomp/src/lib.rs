@@ -38,7 +38,7 @@ mod transactions;
 mod usage;
 mod writer;
 
-pub use connection::Connection;
+pub use connection::{Connection, Stomp};
 pub use settings::{Settings, Transport};
 pub use usage::TransactionUsage;
 pub use writer::frame_len;

@@ -21,12 +21,5 @@ pub(crate) const ITEM_BYTES: usize = 128;
 /// place of the receipts.
 pub(crate) const CLOSE_WAIT_MS: u64 = 30_000;
 
-/// The silence in milliseconds after which a connection closes that has sent an ERROR. Closing with
-/// unread input would reset the connection, and the client might not see the frame.
-pub(crate) const DRAIN_SILENCE_MS: u64 = 100;
-
-/// The longest time in milliseconds for which input is discarded in that way.
-pub(crate) const DRAIN_MS_MAX: u64 = 3_000;
-
 /// The heart-beat intervals after which a silent client is closed.
 pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 3;

@@ -3,13 +3,12 @@
 use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker as _, Event, Protocol as _};
-use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::limits::{DRAIN_SILENCE_MS, PAUSED_HEARTBEAT_MS};
 use leveret_frontend::{ConnectionEnd, Peer};
 use leveret_model::{Body, Command, NewRecord, QueueDeclare};
 
 use crate::limits::{
-    CLOSE_WAIT_MS, DRAIN_SILENCE_MS, HEAD_BYTES_MAX, HEADERS_MAX, TRANSACTION_BYTES_MAX,
-    WAITING_RESPONSE_BYTES_MAX,
+    CLOSE_WAIT_MS, HEAD_BYTES_MAX, HEADERS_MAX, TRANSACTION_BYTES_MAX, WAITING_RESPONSE_BYTES_MAX,
 };
 use crate::testing::{CONNECT, ID, World};
 use crate::{Settings, Transport};
@@ -135,7 +134,10 @@ fn http_auth_decides_the_user_whatever_the_connect_frame_says() {
     let answer = |password: Option<&[u8]>, connect: &str| {
         let upgrade = password.map(|password| LoginCredentials::new("guest", password));
         let mut world = World::new(Settings::default());
-        world.connection.configure(Default::default(), Transport::WebSocketWithHttpAuth(upgrade));
+        world
+            .connection
+            .wire
+            .configure(Default::default(), Transport::WebSocketWithHttpAuth(upgrade));
         summary(&world.ask(&[connect]))
     };
     let valid = "CONNECT login:guest passcode:guest";

@@ -1,31 +1,26 @@
-//! One connection: its input, its timers, and its phases from the handshake to the close.
-//!
-//! All input is consumed at once. Complete frames are executed in place; the rest is kept here, and
-//! the socket is not read while that holds a frame that has to wait.
+//! One connection: its frames, and its phases from the handshake to the close.
 
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use leveret_codec::{ReplyCode, Table};
-use leveret_frontend::connection::{ConnectionCore, Expiry};
-use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::connection::Expiry;
+use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::memory::IncompleteInput;
-use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
+use leveret_frontend::shell::{Halt, Shell, ShellState, Turn, Wire};
+use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
-    ChannelInfo, ChannelStats, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionSettings, ConnectionState, Container, ErrorReply, Output, Peer, Put, Watchers,
-    assembly,
+    ChannelInfo, ChannelStats, ClientState, ConnectionEnd, ConnectionInfo, ConnectionSettings,
+    ConnectionState, assembly,
 };
 use leveret_model::view::streams::{ErrorCounts, StreamClients};
-use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
+use leveret_model::{Delivery, Timestamp};
 
 use crate::command::{Command, ParseError, Request};
 use crate::context::{Context, Ending, Progress};
-use crate::frame::{Code, FrameWriter, SIZE_BYTES, announced_key, announced_len, key};
+use crate::frame::{Code, SIZE_BYTES, announced_key, announced_len, key};
 use crate::handshake::Handshake;
-use crate::limits::{
-    DRAIN_MS_MAX, DRAIN_SILENCE_MS, FRAME_OVERHEAD_BYTES, INITIAL_FRAME_BYTES_MAX,
-    REQUESTS_PER_TURN,
-};
+use crate::limits::{FRAME_OVERHEAD_BYTES, INITIAL_FRAME_BYTES_MAX, REQUESTS_PER_TURN};
 use crate::session::Session;
 use crate::settings::{Address, Settings, Terms};
 
@@ -33,35 +28,18 @@ use crate::settings::{Address, Settings, Terms};
 enum Phase {
     Handshake(Box<Handshake>),
     Running(Box<Session>),
-    /// The last frame is written. Input is discarded until the earlier of the two times.
-    Draining {
-        until: Timestamp,
-        silent_at: Timestamp,
-    },
     Closed,
 }
 
-/// Why the frames in the inbox are not executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Halt {
-    /// There is no complete one.
-    NeedsInput,
-    /// The first waits for an event.
-    NeedsEvent,
-    /// The turn is over, or the connection is not ready.
-    Deferred,
-}
-
 /// The server side of a connection of the stream protocol.
+pub type Connection = Shell<Stream>;
+
+/// The part of a [`Connection`] that knows the protocol.
 #[derive(Debug)]
-pub struct Connection {
+pub struct Stream {
     shared: Shared,
-    core: ConnectionCore,
     terms: Terms,
     phase: Phase,
-    /// Input that is not executed yet.
-    inbox: Vec<u8>,
-    halt: Halt,
     /// Whether the next frame is a Publish that began before an alarm. It is read on, because its
     /// memory could otherwise keep the alarm on.
     is_admitted: bool,
@@ -69,29 +47,24 @@ pub struct Connection {
     n_requests: u32,
 }
 
-/// The owner of a [`Context`]'s state.
+/// The state that a [`Context`] has besides the shell's.
 #[derive(Debug)]
 struct Shared {
-    client: ClientState,
-    consumers: Consumers,
     stats: ChannelStats,
     errors: Arc<ErrorCounts>,
     logs_from: Timestamp,
 }
 
 impl Shared {
-    fn context<'a, B>(
-        &'a mut self,
-        now: Timestamp,
-        broker: &'a mut B,
-        out: &'a mut Output,
-    ) -> Context<'a, B> {
-        let Self { client, consumers, stats, errors, logs_from } = self;
-        Context { client, consumers, stats, errors, logs_from, broker, out, now }
+    #[inline]
+    fn context<'a, B>(&'a mut self, turn: &'a mut Turn<'_, B>) -> Context<'a, B> {
+        let Self { stats, errors, logs_from } = self;
+        let Turn { shell: ShellState { client, core, consumers, .. }, broker, out, now } = turn;
+        Context { client, core, consumers, stats, errors, logs_from, broker, out, now: *now }
     }
 }
 
-impl Connection {
+impl Stream {
     /// Sets the listener's settings and the address to advertise, before any input.
     pub fn configure(&mut self, settings: Arc<Settings>, address: Address) {
         self.shared.errors = Arc::clone(&settings.errors);
@@ -103,107 +76,23 @@ impl Connection {
         if let Phase::Running(session) = &self.phase { Some(session) } else { None }
     }
 
-    /// Returns whether the next frame can be attempted, given room in the output.
-    fn is_ready(&self) -> bool {
-        match &self.phase {
-            _ if self.halt == Halt::NeedsEvent => false,
-            Phase::Handshake(_) => true,
-            Phase::Running(session) => {
-                !session.is_changing()
-                    && !self.core.alarm.is_blocked()
-                    && !self.shared.client.has_too_many_unconfirmed()
-            }
-            Phase::Draining { .. } | Phase::Closed => false,
-        }
-    }
-
-    /// Executes the inbox, followed by `input`, as far as possible and keeps the rest.
-    fn process<B: Broker>(
-        &mut self,
-        mut input: &[u8],
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        self.shared.client.budget.begin_turn();
-        self.n_requests = 0;
-        let mut inbox = std::mem::take(&mut self.inbox);
-        if !inbox.is_empty() {
-            // Only the frame that has begun is copied, and the others are executed in place.
-            let len = announced_len(&inbox).filter(|len| *len > inbox.len());
-            let n_copied = len.map_or(input.len(), |len| input.len().min(len - inbox.len()));
-            assembly::append(&mut inbox, &input[..n_copied], len.unwrap_or(0));
-            input = &input[n_copied..];
-            let n_used = self.execute(&inbox, now, broker, out);
-            if n_used > 0 {
-                // A small rest must not keep a large buffer.
-                inbox = inbox[n_used..].to_vec();
-            }
-        }
-        if inbox.is_empty() {
-            input = &input[self.execute(input, now, broker, out)..];
-        }
-        if let Phase::Running(session) = &mut self.phase {
-            session.publishers.intake.end_turn();
-        }
-        if matches!(self.phase, Phase::Handshake(_) | Phase::Running(_)) {
-            inbox.extend_from_slice(input);
-            self.inbox = inbox;
-        }
-    }
-
-    /// Returns the number of bytes that were executed.
-    fn execute<B: Broker>(
-        &mut self,
-        input: &[u8],
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) -> usize {
-        if self.halt == Halt::NeedsEvent {
-            return 0;
-        }
-        let mut rest = input;
-        self.halt = loop {
-            if rest.is_empty() {
-                break Halt::NeedsInput;
-            }
-            let has_budget =
-                self.shared.client.budget.remaining() > 0 && self.n_requests < REQUESTS_PER_TURN;
-            if !self.is_ready() || !has_budget || out.has_too_many_responses() {
-                break Halt::Deferred;
-            }
-            match self.execute_next(&mut rest, now, broker, out) {
-                Ok(None) => {}
-                Ok(Some(halt)) => break halt,
-                Err(ending) => {
-                    self.close(ending, now, broker, out);
-                    break Halt::NeedsInput;
-                }
-            }
-        };
-        input.len() - rest.len()
-    }
-
     /// Executes the frame that starts `rest` and removes it, or returns why it cannot.
     fn execute_next<B: Broker>(
         &mut self,
         rest: &mut &[u8],
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
+        turn: &mut Turn<'_, B>,
     ) -> Result<Option<Halt>, Ending> {
         let Some(len) = announced_len(rest) else { return Ok(Some(Halt::NeedsInput)) };
         let (size, max) = ((len - SIZE_BYTES) as u64, self.frame_bytes_max());
         if size > max {
             let reason = format!("frame too large: {size} bytes, and the limit is {max}");
-            return Err(self.shared.context(now, broker, out).close(Code::FrameTooLarge, &reason));
+            return Err(self.shared.context(turn).close(Code::FrameTooLarge, &reason));
         }
         if !self.is_admitted
             && announced_key(rest) == Some(key::PUBLISH)
             && self.session().is_some()
         {
-            if self.core.alarm.on_publish().is_some() {
+            if !turn.shell.admit_publish() {
                 if let Phase::Running(session) = &mut self.phase {
                     session.publishers.intake.stop_waiting();
                 }
@@ -213,7 +102,7 @@ impl Connection {
         }
         let Some(frame) = rest.get(..len) else { return Ok(Some(Halt::NeedsInput)) };
         self.is_admitted = false;
-        let mut cx = self.shared.context(now, broker, out);
+        let mut cx = self.shared.context(turn);
         let command = Command::parse(frame).map_err(|error| match error {
             ParseError::Malformed { key } => Ending::malformed(key),
             ParseError::Unknown { key, version } => {
@@ -229,22 +118,21 @@ impl Connection {
                 return Err(Ending::new(ConnectionEnd::ByClient { code, text: reason.to_owned() }));
             }
             (command, Phase::Running(session)) => {
-                session.execute(command, &self.terms, self.core.mechanism, &mut cx)?
+                session.execute(command, &self.terms, cx.core.mechanism, &mut cx)?
             }
             (command, Phase::Handshake(handshake)) => {
-                let progress =
-                    handshake.execute(command, &mut self.terms, &mut self.core, &mut cx)?;
+                let progress = handshake.execute(command, &mut self.terms, &mut cx)?;
                 if handshake.is_done() {
                     self.phase = Phase::Running(Box::new(Session::new(&self.terms)));
                 }
                 progress
             }
-            (_, Phase::Draining { .. } | Phase::Closed) => unreachable!("it is not ready"),
+            (_, Phase::Closed) => unreachable!("it is not ready"),
         };
         Ok(match progress {
             Progress::Done => {
                 *rest = &rest[len..];
-                self.shared.client.counters.frames_received += 1;
+                turn.shell.client.counters.frames_received += 1;
                 None
             }
             Progress::Waiting => Some(Halt::NeedsEvent),
@@ -264,78 +152,28 @@ impl Connection {
         }
     }
 
-    /// Ends the session, and discards input until the client has had time to read the last frame.
-    fn close<B: Broker>(
-        &mut self,
-        ending: Ending,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        let is_by_client = matches!(*ending.0, ConnectionEnd::ByClient { .. });
-        self.close_at_once(ending, now, broker, out);
-        if !is_by_client {
-            let (until, silent_at) = (now.plus(DRAIN_MS_MAX), now.plus(DRAIN_SILENCE_MS));
-            self.phase = Phase::Draining { until, silent_at };
-        }
-    }
-
     /// Ends the session without a Close frame, after which some clients would not reconnect.
-    fn close_at_once<B: Broker>(
-        &mut self,
-        ending: Ending,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        self.core.set_end(*ending.0);
-        self.inbox = Vec::new();
-        if let Phase::Running(session) = std::mem::replace(&mut self.phase, Phase::Closed) {
-            session.close(&mut self.shared.context(now, broker, out));
-        }
-    }
-
-    fn tick_running(&mut self, now: Timestamp, out: &mut Output) -> Result<(), Ending> {
-        self.core.track_backpressure(self.wants_read(), out, now);
-        let due =
-            self.core.tick(&mut self.shared.client, out, now).map_err(|expiry| match expiry {
-                Expiry::Idle => Ending::new(self.core.end()),
-                Expiry::Token => {
-                    Ending::silently(ReplyCode::CONNECTION_FORCED, "credential expired")
-                }
-            })?;
-        if due.clear_routes
-            && let Phase::Running(session) = &mut self.phase
-        {
-            session.publishers.forget_permissions();
-        }
-        if due.heartbeat {
-            FrameWriter::new(key::HEARTBEAT, out);
-            self.core.idle.discount_heartbeat(out.total());
-        }
-        Ok(())
-    }
-
-    fn finish_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &Output) {
-        self.shared.client.flush_settles(broker);
-        self.core.track_backpressure(self.wants_read(), out, now);
+    fn end<B: Broker>(&mut self, ending: Ending, turn: &mut Turn<'_, B>) {
+        turn.shell.core.set_end(*ending.0);
+        turn.shell.hang_up();
+        self.close(turn);
     }
 }
 
-impl Protocol for Connection {
+impl Wire for Stream {
     const NAME: &'static str = crate::NAME;
+    /// The size, the key and the version.
+    const HEARTBEAT: &'static [u8] = &[0, 0, 0, 4, 0, key::HEARTBEAT as u8, 0, 1];
+    const SHARES_INBOX: bool = false;
 
-    fn new(id: ConnectionId, config: Arc<ConnectionSettings>, peer: Peer, now: Timestamp) -> Self {
+    fn new(_client: &ClientState, config: Arc<ConnectionSettings>, now: Timestamp) -> Self {
         static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         Self {
             shared: Shared {
-                client: ClientState::new(id, peer),
-                consumers: Consumers::new(Arc::clone(&config), Role::Application),
                 stats: ChannelStats::default(),
                 errors: Arc::clone(&DEFAULTS.errors),
                 logs_from: now,
             },
-            core: ConnectionCore::new(now),
             terms: Terms {
                 config,
                 settings: Arc::clone(&DEFAULTS),
@@ -344,188 +182,153 @@ impl Protocol for Connection {
                 frame_bytes_max: 0,
             },
             phase: Phase::Handshake(Box::new(Handshake::new(now))),
-            inbox: Vec::new(),
-            halt: Halt::NeedsInput,
             is_admitted: false,
             n_requests: 0,
         }
     }
 
-    fn receive<B: Broker>(
-        &mut self,
-        input: &[u8],
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) -> usize {
-        self.shared.client.counters.bytes_received += input.len() as u64;
-        self.core.note_input(now);
-        if let Phase::Draining { silent_at, .. } = &mut self.phase {
-            *silent_at = now.plus(DRAIN_SILENCE_MS);
-        }
-        self.process(input, now, broker, out);
-        self.finish_turn(now, broker, out);
-        input.len()
-    }
-
-    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output) {
-        if self.halt == Halt::NeedsEvent {
-            self.halt = Halt::Deferred;
-        }
-        match (event, &mut self.phase) {
-            (Event::Alarm(reason), _) => _ = self.core.on_alarm(reason),
-            (Event::Close { code, text }, _) => {
-                let ErrorReply { code, text } = ErrorReply::new(code, &text);
-                self.close_at_once(
-                    Ending::new(ConnectionEnd::ByServer { code, text }),
-                    now,
-                    broker,
-                    out,
-                );
-            }
-            (event, Phase::Running(session)) => {
-                session.on_event(event, &mut self.shared.context(now, broker, out));
-            }
-            (Event::Answer { answer, .. }, Phase::Handshake(handshake)) => {
-                handshake.on_answer(answer)
-            }
-            _ => {}
-        }
-        self.finish_turn(now, broker, out);
-    }
-
-    /// The connection has no channel.
-    fn put<B: Broker>(&mut self, _: u16, _: &Put<'_>, _: Timestamp, _: &mut B, _: &mut Output) {}
-
-    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        if self.has_deferred_input() {
-            self.process(&[], now, broker, out);
-        }
-        let result = match self.phase {
-            Phase::Running(_) => self.tick_running(now, out),
-            _ if self.next_deadline().is_none_or(|at| now < at) => Ok(()),
-            _ => Err(Ending::new(ConnectionEnd::HandshakeTimeout)),
-        };
-        if let Err(ending) = result {
-            self.close_at_once(ending, now, broker, out);
-        }
-        self.finish_turn(now, broker, out);
-    }
-
-    /// Each event has already written its confirms.
-    fn batch_end(&mut self, _out: &mut Output) {}
-
-    /// No delivery has a timeout.
-    fn set_delivery_time(&mut self, _now: Timestamp) {}
-
-    fn refresh_settings(&mut self, topology: &Topology) {
-        self.shared.consumers.refresh_settings(topology);
-    }
-
-    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
-        let Phase::Running(session) = &mut self.phase else { return false };
-        let Shared { client, stats, .. } = &mut self.shared;
-        session.subscriptions.deliver(delivery, client, stats, out)
-    }
-
-    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
-        self.shared.consumers.tap(&self.shared.client, delivery, watchers, broker);
-    }
-
-    fn is_traced(&self, topology: &Topology) -> bool {
-        self.shared.client.is_traced(topology)
-    }
-
-    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        self.core.note_closed(&self.shared.client);
-        self.close_at_once(Ending::new(self.core.end()), now, broker, &mut Output::new());
-        self.shared.client.flush_settles(broker);
-    }
-
-    fn wants_read(&self) -> bool {
-        matches!(self.phase, Phase::Draining { .. })
-            || self.halt == Halt::NeedsInput && self.is_ready()
-    }
-
-    fn has_deferred_input(&self) -> bool {
-        self.halt == Halt::Deferred && self.is_ready()
-    }
-
-    fn has_buffered_input(&self) -> bool {
-        self.halt != Halt::NeedsInput && self.session().is_some() && !self.core.alarm.is_blocked()
-    }
-
-    fn incomplete_input(&self) -> IncompleteInput {
-        // A second reservation could wait for ever for the overdraft that the first one holds.
-        if self.session().is_some_and(|session| session.publishers.intake.waits_for_memory()) {
-            return IncompleteInput::default();
-        }
-        let announced = announced_len(&self.inbox).filter(|_| self.halt == Halt::NeedsInput);
-        IncompleteInput::one(self.inbox.len(), announced.unwrap_or(0))
-    }
-
-    fn set_input_paused(&mut self, paused: bool) {
-        // The node's answer includes the connection's own pauses, which may end before the next
-        // one.
-        self.core.set_input_paused(paused && self.wants_read());
-    }
-
-    fn is_closed(&self) -> bool {
-        matches!(self.phase, Phase::Closed)
-    }
-
-    fn next_deadline(&self) -> Option<Timestamp> {
-        match &self.phase {
-            Phase::Handshake(handshake) => handshake.deadline(&self.terms.config),
-            Phase::Running(_) => self.core.next_deadline(&self.shared.client),
-            Phase::Draining { until, silent_at } => Some(*until.min(silent_at)),
-            Phase::Closed => None,
-        }
-    }
-
+    #[inline]
     fn state(&self) -> ConnectionState {
         match &self.phase {
             Phase::Handshake(handshake) => handshake.state(),
-            Phase::Running(_) => self.core.alarm.connection_state(),
-            Phase::Draining { .. } => ConnectionState::Closing,
+            Phase::Running(_) => ConnectionState::Running,
             Phase::Closed => ConnectionState::Closed,
         }
     }
 
-    fn end(&self) -> ConnectionEnd {
-        self.core.end()
-    }
-
-    fn counters(&self) -> ConnectionCounters {
-        self.shared.client.counters()
-    }
-
-    fn container(&self) -> Option<&dyn Container> {
-        None
-    }
-
-    fn stream_clients(&self) -> StreamClients {
-        self.session().map_or_else(StreamClients::default, |session| StreamClients {
-            publishers: session.publishers.views(),
-            consumers: session.subscriptions.views(),
-        })
-    }
-
-    fn info(&self) -> ConnectionInfo {
-        let properties = self.terms.client_properties.clone();
-        ConnectionInfo {
-            frame_max: self.terms.frame_bytes_max,
-            ..self.core.info(&self.shared.client, self.state(), properties)
+    #[inline]
+    fn is_ready(&self, shell: &ShellState) -> bool {
+        match &self.phase {
+            Phase::Handshake(_) => true,
+            Phase::Running(session) => !session.is_changing() && !shell.is_held_back(),
+            Phase::Closed => false,
         }
     }
 
-    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
-        let Phase::Running(session) = &self.phase else { return Vec::new() };
-        let Shared { client, consumers, stats, .. } = &mut self.shared;
+    /// Copies only the frame that has begun.
+    fn assemble<'i>(&self, inbox: &mut Vec<u8>, input: &'i [u8], _halt: Halt) -> &'i [u8] {
+        let len = announced_len(inbox).filter(|len| *len > inbox.len());
+        let n_copied = len.map_or(input.len(), |len| input.len().min(len - inbox.len()));
+        assembly::append(inbox, &input[..n_copied], len.unwrap_or(0));
+        &input[n_copied..]
+    }
+
+    #[inline]
+    fn execute<B: Broker>(
+        &mut self,
+        rest: &mut &[u8],
+        _assembled: Option<&Bytes>,
+        turn: &mut Turn<'_, B>,
+    ) -> Halt {
+        while !rest.is_empty() {
+            if !self.is_ready(turn.shell)
+                || !turn.has_room()
+                || self.n_requests >= REQUESTS_PER_TURN
+            {
+                return Halt::Deferred;
+            }
+            match self.execute_next(rest, turn) {
+                Ok(None) => {}
+                Ok(Some(halt)) => return halt,
+                Err(ending) => {
+                    let is_by_client = matches!(*ending.0, ConnectionEnd::ByClient { .. });
+                    self.end(ending, turn);
+                    if !is_by_client {
+                        turn.shell.drain(turn.now);
+                    }
+                    break;
+                }
+            }
+        }
+        Halt::NeedsInput
+    }
+
+    #[inline]
+    fn end_input(&mut self) {
+        self.n_requests = 0;
+        if let Phase::Running(session) = &mut self.phase {
+            session.publishers.intake.end_turn();
+        }
+    }
+
+    fn has_pending_work(&self, _inbox: &[u8]) -> bool {
+        self.session().is_some()
+    }
+
+    fn incomplete_input(&self, inbox: &[u8], halt: Halt) -> IncompleteInput {
+        // A second reservation could wait for ever for the overdraft that the first one holds.
+        if self.session().is_some_and(|session| session.publishers.intake.waits_for_memory()) {
+            return IncompleteInput::default();
+        }
+        let announced = if halt == Halt::NeedsInput { announced_len(inbox) } else { None };
+        IncompleteInput::one(inbox.len(), announced.unwrap_or(0))
+    }
+
+    fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>) {
+        match (event, &mut self.phase) {
+            (Event::Close { code, text }, _) => self.end(Ending::silently(code, &text), turn),
+            (event, Phase::Running(session)) => {
+                session.on_event(event, &mut self.shared.context(turn));
+            }
+            (Event::Answer { answer, .. }, Phase::Handshake(handshake)) => {
+                handshake.on_answer(answer);
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    fn deliver(&mut self, delivery: &Delivery, turn: &mut Turn<'_, ()>) -> bool {
+        let Phase::Running(session) = &mut self.phase else { return false };
+        let stats = &mut self.shared.stats;
+        session.subscriptions.deliver(delivery, &mut turn.shell.client, stats, turn.out)
+    }
+
+    #[inline]
+    fn deadline(&self, _shell: &ShellState) -> Option<Timestamp> {
+        let Phase::Handshake(handshake) = &self.phase else { return None };
+        handshake.deadline(&self.terms.config)
+    }
+
+    fn clear_routes(&mut self) {
+        if let Phase::Running(session) = &mut self.phase {
+            session.publishers.forget_permissions();
+        }
+    }
+
+    fn time_out<B: Broker>(&mut self, turn: &mut Turn<'_, B>) {
+        self.end(Ending::new(ConnectionEnd::HandshakeTimeout), turn);
+    }
+
+    fn expire<B: Broker>(&mut self, expiry: Expiry, turn: &mut Turn<'_, B>) {
+        let ending = match expiry {
+            Expiry::Idle => Ending::new(turn.shell.core.end()),
+            Expiry::Token => Ending::silently(ReplyCode::CONNECTION_FORCED, "credential expired"),
+        };
+        self.end(ending, turn);
+    }
+
+    fn close<B: Broker>(&mut self, turn: &mut Turn<'_, B>) {
+        if let Phase::Running(session) = std::mem::replace(&mut self.phase, Phase::Closed) {
+            session.close(&mut self.shared.context(turn));
+        }
+    }
+
+    fn info(&self, shell: &ShellState) -> ConnectionInfo {
+        let properties = self.terms.client_properties.clone();
+        ConnectionInfo {
+            frame_max: self.terms.frame_bytes_max,
+            ..shell.core.info(&shell.client, self.state(), properties)
+        }
+    }
+
+    fn channel_info(&mut self, shell: &ShellState) -> Option<ChannelInfo> {
+        let Phase::Running(session) = &self.phase else { return None };
+        let stats = &mut self.shared.stats;
         stats.flush();
-        vec![ChannelInfo {
-            key: client.key(),
-            consumers: session.subscriptions.infos(consumers),
+        Some(ChannelInfo {
+            key: shell.client.key(),
+            consumers: session.subscriptions.infos(&shell.consumers),
             unacked: 0,
             unconfirmed: session.publishers.n_unconfirmed(),
             uncommitted: 0,
@@ -537,22 +340,26 @@ impl Protocol for Connection {
             waiting: session.is_changing(),
             counters: stats.totals,
             flows: stats.info(),
-        }]
+        })
+    }
+
+    fn stream_clients(&self) -> StreamClients {
+        self.session().map_or_else(StreamClients::default, |session| StreamClients {
+            publishers: session.publishers.views(),
+            consumers: session.subscriptions.views(),
+        })
     }
 
     fn visit_subscribers<B: Broker>(
         &mut self,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
+        turn: &mut Turn<'_, B>,
         mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
         if let Phase::Running(session) = &mut self.phase {
-            let mut cx = self.shared.context(now, broker, out);
+            let mut cx = self.shared.context(turn);
             for reader in session.subscriptions.readers() {
                 visit(reader.subscriber_mut(), &mut cx.for_reader());
             }
         }
-        self.finish_turn(now, broker, out);
     }
 }

@@ -1,6 +1,7 @@
 //! The environment of a command, and its possible results.
 
 use leveret_codec::ReplyCode;
+use leveret_frontend::connection::ConnectionCore;
 use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::subscriber::{Consumers, SubscribeContext};
 use leveret_frontend::{
@@ -16,6 +17,7 @@ use crate::limits::LOG_PAUSE_MS;
 /// The parts of a connection that all commands use.
 pub(crate) struct Context<'a, B> {
     pub(crate) client: &'a mut ClientState,
+    pub(crate) core: &'a mut ConnectionCore,
     pub(crate) consumers: &'a mut Consumers,
     pub(crate) stats: &'a mut ChannelStats,
     pub(crate) errors: &'a ErrorCounts,

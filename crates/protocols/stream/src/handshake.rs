@@ -2,7 +2,7 @@
 
 use leveret_codec::{Table, Value};
 use leveret_frontend::connection::{
-    ConnectionCore, IdleTimeouts, IdleTimer, Login, LoginCredentials, LoginProgress, sasl,
+    IdleTimeouts, IdleTimer, Login, LoginCredentials, LoginProgress, sasl,
 };
 use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
@@ -72,7 +72,6 @@ impl Handshake {
         &mut self,
         command: Command<'_>,
         terms: &mut Terms,
-        core: &mut ConnectionCore,
         cx: &mut Context<'_, B>,
     ) -> Result<Progress, Ending> {
         self.step = match (self.step, command) {
@@ -102,8 +101,9 @@ impl Handshake {
                     let (mechanism, credentials) =
                         read_credentials(mechanism, response, terms, &cx.client.peer)
                             .map_err(|code| refuse_sasl(id, code, cx))?;
-                    core.mechanism = mechanism;
-                    let info = core.info(cx.client, self.state(), terms.client_properties.clone());
+                    cx.core.mechanism = mechanism;
+                    let info =
+                        cx.core.info(cx.client, self.state(), terms.client_properties.clone());
                     cx.broker.report(Report::Identified { protocol: crate::NAME, info: &info });
                     self.login =
                         Some(Login::start(credentials, None, cx.client, cx.broker, cx.now));
@@ -122,7 +122,7 @@ impl Handshake {
                 let limits = [terms.settings.frame_bytes_max, frame_bytes_max];
                 terms.frame_bytes_max =
                     limits.into_iter().filter(|max| *max > 0).min().unwrap_or(0);
-                core.idle = IdleTimer::new(idle_timeouts(heartbeat_s), cx.now);
+                cx.core.idle = IdleTimer::new(idle_timeouts(heartbeat_s), cx.now);
                 Step::Open
             }
             (Step::Open, Command::Request(id, Request::Open { vhost })) => {

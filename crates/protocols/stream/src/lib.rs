@@ -41,7 +41,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use connection::Connection;
+pub use connection::{Connection, Stream};
 pub use frame::key;
 pub use settings::{Address, Settings};
 

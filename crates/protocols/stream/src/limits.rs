@@ -46,12 +46,5 @@ pub(crate) const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The bytes of entries from which a chunk gets no further one.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// The silence in milliseconds after which a connection closes that has sent a refusal. Closing
-/// with unread input would reset the connection, and the client might not see the frame.
-pub(crate) const DRAIN_SILENCE_MS: u64 = 100;
-
-/// The longest time in milliseconds for which input is discarded in that way.
-pub(crate) const DRAIN_MS_MAX: u64 = 3_000;
-
 /// The heartbeat intervals after which a silent client is closed.
 pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 3;

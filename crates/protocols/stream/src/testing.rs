@@ -208,7 +208,7 @@ impl World {
             (ConnectionId(self.clients.len() as u64 + 1), Arc::new(self.config.clone()));
         let mut connection = Connection::new(id, config, peer, self.node.now);
         let address = Address { host: "here".to_owned(), port: 5552 };
-        connection.configure(Arc::new(self.settings.clone()), address);
+        connection.wire.configure(Arc::new(self.settings.clone()), address);
         self.clients.push((connection, Socket::default()));
         id
     }

@@ -43,7 +43,7 @@ fn serving(config: &Config) -> ProtocolListener {
             ),
             Some(_) => Transport::WebSocket,
         };
-        connection.configure(Arc::clone(&settings), transport);
+        connection.wire.configure(Arc::clone(&settings), transport);
     })
 }
 

@@ -20,7 +20,7 @@ pub(super) fn listener(
     let section = Arc::new(stream.clone());
     ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
         let settings = current(&at_start, &live.borrow());
-        connection.configure(settings, advertised(&section, endpoints));
+        connection.wire.configure(settings, advertised(&section, endpoints));
     })
     .behind_proxies(stream.proxy_protocol, &stream.trusted_proxies)
     .with_max_connections(stream.max_connections)

@@ -2,14 +2,13 @@
 
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
+use leveret_frontend::limits::{DRAIN_MS_MAX, DRAIN_SILENCE_MS};
 use leveret_frontend::{ConnectionEnd, ConnectionState, Output, Peer};
 use leveret_model::auth::{HashAlgorithm, PasswordHash};
 use leveret_model::topology::default_commands;
 
 use super::*;
-use crate::limits::{
-    DRAIN_MS_MAX, DRAIN_SILENCE_MS, LIST_ITEMS_MAX, MAP_ENTRIES_MAX, REQUESTS_PER_TURN,
-};
+use crate::limits::{LIST_ITEMS_MAX, MAP_ENTRIES_MAX, REQUESTS_PER_TURN};
 use crate::testing::handshake;
 
 fn plain(response: &[u8]) -> Fields {
