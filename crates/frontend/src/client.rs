@@ -108,7 +108,9 @@ impl ClientState {
 
     /// Caches the permissions that the backend granted for an operation.
     pub fn end_inquiry(&mut self, now: Timestamp) {
-        if let Some(decisions) = self.decisions().filter(|_| !self.shares_decisions) {
+        if let Some(decisions) = self.decisions()
+            && !self.shares_decisions
+        {
             decisions.end_operation();
             self.decisions_deadline.get_or_insert_with(|| now.plus(DECISIONS_CACHED_MS));
         }

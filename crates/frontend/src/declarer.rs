@@ -159,7 +159,7 @@ impl Declarer {
         let (vhost, user) = (checks.client.vhost.clone(), checks.client.user_name.clone());
         Ok(match request {
             TopologyRequest::DeclareQueue { name, durable, exclusive, auto_delete, arguments } => {
-                let generated = self.generated_name.as_deref().filter(|_| name.is_empty());
+                let generated = if name.is_empty() { self.generated_name.as_deref() } else { None };
                 let declare = QueueDeclare {
                     vhost,
                     name: generated.unwrap_or(&name).into(),
@@ -369,7 +369,9 @@ impl Checks<'_> {
     }
 
     fn unbind(&self, mut spec: BindingSpec, older: Option<Table>) -> Result<Step, BrokerError> {
-        if let Some(arguments) = older.filter(|_| !self.topology.is_bound(&spec)) {
+        if let Some(arguments) = older
+            && !self.topology.is_bound(&spec)
+        {
             spec.arguments = arguments;
         }
         self.topology.authorise_bind(self.access.user()?, &spec)?;

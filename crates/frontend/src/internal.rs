@@ -658,7 +658,7 @@ impl Protocol for LocalClient {
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        self.core.next_deadline(&self.client).filter(|_| self.phase == Phase::Running)
+        if self.phase == Phase::Running { self.core.next_deadline(&self.client) } else { None }
     }
 
     fn state(&self) -> ConnectionState {

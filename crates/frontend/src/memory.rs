@@ -309,7 +309,9 @@ impl MemoryBudget {
         self.lacks_room.store(line.in_line(usage).next().is_some(), Ordering::Relaxed);
         let waker = line.admissible(usage);
         drop(line);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         result
     }
 

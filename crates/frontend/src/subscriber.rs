@@ -314,7 +314,7 @@ impl Subscriber {
         debug_assert_eq!(consumer.channel, self.key.number);
         let outstanding = &mut *self.outstanding;
         let first_tag = outstanding.take_tags(delivery.n);
-        let receipts = outstanding.receipts().filter(|_| consumer.has_receipts);
+        let receipts = if consumer.has_receipts { outstanding.receipts() } else { None };
         let mut counted = sink::send_run(consumer, delivery, first_tag, receipts, sink);
         if consumer.no_ack {
             counted.deliver_no_ack = u64::from(delivery.n);

@@ -284,11 +284,12 @@ impl FakeNode {
 
     fn confirm(&mut self, confirm: Confirm, queue: QueueId, cause: Option<UnstoredCause>) {
         let to = confirm.channel.connection;
-        match cause.filter(|_| self.with_outcomes.contains(&to)) {
-            Some(cause) => {
-                self.notify(to, Event::Unstored { confirm, why: Unstored { queue, cause } });
-            }
-            None => self.post(to, Event::Settled(confirm)),
+        if let Some(cause) = cause
+            && self.with_outcomes.contains(&to)
+        {
+            self.notify(to, Event::Unstored { confirm, why: Unstored { queue, cause } });
+        } else {
+            self.post(to, Event::Settled(confirm));
         }
     }
 

@@ -32,7 +32,7 @@ fn plain(response: &[u8]) -> Option<LoginCredentials> {
     let mut parts = response.split(|byte| *byte == 0);
     let (identity, user, password) = (parts.next()?, parts.next()?, parts.next()?);
     let is_valid = (identity.is_empty() || identity == user) && parts.next().is_none();
-    with_password(user, password).filter(|_| is_valid)
+    if is_valid { with_password(user, password) } else { None }
 }
 
 /// Parses table fields, without a length prefix, that include `LOGIN` and `PASSWORD`.

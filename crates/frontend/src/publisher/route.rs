@@ -81,8 +81,11 @@ impl Publisher {
         let mut record = checked.record(message);
         if checked.needs_rewrite {
             let summary = &checked.summary;
-            let token =
-                context.hooks.reply_token().filter(|_| message::wants_direct_reply(summary));
+            let token = if message::wants_direct_reply(summary) {
+                context.hooks.reply_token()
+            } else {
+                None
+            };
             let reply_to = token.map(|token| [REPLY_PREFIX, token].concat());
             let reply_to = reply_to.as_deref();
             message::rewrite_properties(

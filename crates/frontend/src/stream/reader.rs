@@ -114,7 +114,9 @@ impl StreamReader {
         };
         let (credit, call) = CreditSubscriber::subscribe(key, subscription, cx)?;
         let Call::Consume { queue, mut spec } = call else { unreachable!("{call:?}") };
-        membership.iter().for_each(|membership| membership.write(&mut spec.arguments));
+        if let Some(membership) = &membership {
+            membership.write(&mut spec.arguments);
+        }
         super::ask(key, START_TICKET, queue, StreamCall::ResolveStart(request.from), cx.broker);
         Ok(Self {
             key,

@@ -335,7 +335,9 @@ impl Outstanding {
         cx: &mut SubscribeContext<'_, B>,
     ) {
         self.unacked.take_range(first_tag, n, |run| {
-            self.visibility.iter_mut().for_each(|visibility| visibility.on_settle(&run));
+            if let Some(visibility) = &mut self.visibility {
+                visibility.on_settle(&run);
+            }
             cx.client.settle(run.value.queue, run.value.consumer, run.range(), how, cx.broker);
         });
     }
@@ -604,7 +606,10 @@ impl Outstanding {
         tag: u64,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Option<Timestamp> {
-        let value = self.unacked.get(tag).filter(|_| self.is_locked(tag, cx.now))?;
+        let value = self.unacked.get(tag)?;
+        if !self.is_locked(tag, cx.now) {
+            return None;
+        }
         let ms = match self.visibility.as_ref().and_then(|it| it.lock_of(tag)) {
             Some((_, ms)) => current_timeout_ms(&cx.broker.topology(), value.queue).unwrap_or(ms),
             None if value.timeout_ms > 0 => value.timeout_ms.into(),
@@ -616,7 +621,9 @@ impl Outstanding {
     }
 
     pub(super) fn postpone_visibility_timeout(&mut self, tag: u64, now: Timestamp) {
-        self.visibility.iter_mut().for_each(|visibility| visibility.postpone(tag, now));
+        if let Some(visibility) = &mut self.visibility {
+            visibility.postpone(tag, now);
+        }
     }
 
     /// Lets a delivery time out `ms` from now, if it has a timeout of either kind.

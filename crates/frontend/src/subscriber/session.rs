@@ -119,7 +119,7 @@ pub(super) fn check_claim(
     arguments: &Table,
     has_credit: bool,
 ) -> Result<(), BrokerError> {
-    let claim = SessionClaim::of(arguments).filter(|_| has_credit);
+    let claim = if has_credit { SessionClaim::of(arguments) } else { None };
     match (queue.requires_session(), claim) {
         (true, Some(SessionClaim::Next | SessionClaim::Named(_))) | (false, None) => Ok(()),
         (true, _) => Err(session::receiver_required(&queue.resource())),

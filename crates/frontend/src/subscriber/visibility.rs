@@ -137,7 +137,7 @@ impl Visibility {
     fn deadline(&self, run: &Run<Deadline>) -> Timestamp {
         let Deadline { at, timeout_ms, is_fixed } = run.value;
         let last_tag = run.first + u64::from(run.n) - 1;
-        let restarted = self.progress.before(last_tag).filter(|_| !is_fixed);
+        let restarted = if is_fixed { None } else { self.progress.before(last_tag) };
         restarted.map_or(at, |restarted| at.max(restarted.plus(timeout_ms)))
     }
 
@@ -215,10 +215,12 @@ impl Visibility {
         self.last_timed_out = self.last_timed_out.max(last.first + u64::from(last.n) - 1);
         // Rest first, so that the messages do not go back to the same consumer.
         let are_locks = self.are_locks();
-        for (consumer, (queue, ms, last_tag)) in rests.into_iter().filter(|_| !are_locks) {
-            let (_, highest) = self.late.entry(consumer).or_insert((queue, 0));
-            *highest = last_tag.max(*highest);
-            cx.broker.rest(queue, consumer, ms);
+        if !are_locks {
+            for (consumer, (queue, ms, last_tag)) in rests {
+                let (_, highest) = self.late.entry(consumer).or_insert((queue, 0));
+                *highest = last_tag.max(*highest);
+                cx.broker.rest(queue, consumer, ms);
+            }
         }
         self.late.retain(|consumer, _| cx.consumers.get(*consumer).is_some());
         cx.broker.report(Report::VisibilityTimeouts(late.iter().map(|run| u64::from(run.n)).sum()));

@@ -272,6 +272,6 @@ impl<P: Protocol> Task for ProtocolTask<'_, P> {
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        self.protocol.next_deadline().filter(|_| !self.protocol.is_closed())
+        if self.protocol.is_closed() { None } else { self.protocol.next_deadline() }
     }
 }

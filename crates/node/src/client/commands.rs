@@ -134,9 +134,10 @@ impl ClientCommands {
         now: Timestamp,
     ) -> Option<Answer> {
         let needs_actor = command.creation().is_some() && command.actor().is_none();
-        let command = match handle.details().filter(|_| needs_actor) {
-            Some(client) => command.by(&client.connection.user),
-            None => command,
+        let command = if needs_actor && let Some(client) = handle.details() {
+            command.by(&client.connection.user)
+        } else {
+            command
         };
         let handle = Arc::clone(handle);
         let later = Box::new(move |proposed: ProposalResult| {

@@ -68,7 +68,8 @@ impl Connection {
         let response = method.response.as_bytes();
         // rabbitmq: over this protocol, PLAIN takes no authorization identity
         let has_identity = mechanism == Mechanism::Plain && !response.starts_with(&[0]);
-        let credentials = sasl::parse(mechanism, response, &client.peer).filter(|_| !has_identity);
+        let credentials =
+            if has_identity { None } else { sasl::parse(mechanism, response, &client.peer) };
         let Some(credentials) = credentials else {
             return self.silent_close(format!("{name} response is invalid"), now);
         };
@@ -86,7 +87,10 @@ impl Connection {
         out: &mut Output,
     ) {
         let is_awaited = matches!(self.phase, Phase::Starting | Phase::Admitting);
-        let Some(mut login) = self.login.take().filter(|_| is_awaited) else { return };
+        let Some(mut login) = self.login.take() else { return };
+        if !is_awaited {
+            return;
+        }
         if answer.is_some() && self.phase == Phase::Starting {
             // The time that a backend takes does not count against the client.
             self.handshake_since = now;

@@ -288,7 +288,7 @@ impl<'a> Body<'a> {
     /// Returns the content of a value section.
     #[must_use]
     pub fn value(self) -> Option<Value<'a>> {
-        self.sections().next().filter(|_| self.kind == BodyKind::Value)
+        if self.kind == BodyKind::Value { self.sections().next() } else { None }
     }
 
     /// Iterates over the contents of the sections: binaries, lists or one value.
@@ -319,7 +319,8 @@ pub(crate) fn decode_tail(tail: &[u8]) -> Result<(Body<'_>, Map<'_>)> {
         let is_first = body.encoded.is_empty();
         let kind = match take_descriptor(&mut rest)? {
             DATA => {
-                body.only_data = Some(take_binary(&mut rest)?).filter(|_| is_first);
+                let data = take_binary(&mut rest)?;
+                body.only_data = is_first.then_some(data);
                 BodyKind::Data
             }
             SEQUENCE => match take_value(&mut rest)? {

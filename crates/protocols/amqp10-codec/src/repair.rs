@@ -92,7 +92,7 @@ fn encode_delivery_annotations(
             let wanted = MapBuf::new(|map| write_entries(map, sent, &is_wanted));
             let mut encoded = Vec::new();
             Writer::new(&mut encoded).value(wanted.view());
-            return Ok(Some(encoded).filter(|_| !wanted.view().is_empty()));
+            return Ok(if wanted.view().is_empty() { None } else { Some(encoded) });
         }
     }
     Ok(None)

@@ -271,7 +271,9 @@ fn put_open(shared: &Shared, out: &mut Output) {
         map.entry("node", &*settings.node_name);
         for (key, value) in config.advertised_properties().iter().filter(|(key, _)| *key != "node")
         {
-            value.as_str().into_iter().for_each(|text| map.entry(key, text));
+            if let Some(text) = value.as_str() {
+                map.entry(key, text);
+            }
         }
     });
     let capabilities = if shared.bus.is_some() { SERVICE_BUS_CAPABILITIES } else { CAPABILITIES };

@@ -42,7 +42,7 @@ impl LateLogin {
 
     /// Returns when [`Self::time_out`] is due. A backend has its own timeout.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        Some(self.deadline).filter(|_| !self.is_running())
+        if self.is_running() { None } else { Some(self.deadline) }
     }
 
     /// Examines a frame before it is processed. If it begins the login, it must wait for that.
@@ -88,7 +88,7 @@ impl LateLogin {
         let text = "anonymous logins are off: log in with SASL, or put a token to $cbs";
         // A client that has skipped SASL has not asked for the anonymous login.
         let has_asked = !shared.core.mechanism.is_empty();
-        let login = shared.settings.anonymous_login.clone().filter(|_| has_asked);
+        let login = if has_asked { shared.settings.anonymous_login.clone() } else { None };
         let login = login.ok_or_else(|| Fault::connection(UNAUTHORIZED_ACCESS, text))?;
         let vhost = shared.terms.late_vhost.clone();
         self.login = Some(Login::start(login, vhost, &shared.client, cx.broker, cx.now));

@@ -695,9 +695,10 @@ impl Amqp10Session {
         fault: Box<Fault>,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let Some(link) = self.links.get_mut(&handle).filter(|_| fault.scope == Scope::Link) else {
+        if fault.scope != Scope::Link {
             return Err(fault);
-        };
+        }
+        let Some(link) = self.links.get_mut(&handle) else { return Err(fault) };
         link.detach(true, Some(&fault), &mut self.channel, cx);
         self.by_consumer.retain(|_, other| *other != handle);
         self.mark_starved();

@@ -101,7 +101,9 @@ impl Bell {
 
     pub(crate) fn ring(&self, vhost: &Arc<str>) {
         let mut calls = self.0.lock();
-        if let Some(worker) = calls.worker.as_ref().filter(|_| calls.vhosts.is_empty()) {
+        if let Some(worker) = calls.worker.as_ref()
+            && calls.vhosts.is_empty()
+        {
             worker.wake_by_ref();
         }
         calls.vhosts.insert(Arc::clone(vhost));

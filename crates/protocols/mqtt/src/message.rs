@@ -75,7 +75,9 @@ impl<'a> Section<'a> {
             | bit(self.marks.publisher.is_some(), PUBLISHER)
             | bit(self.topic.is_some(), TOPIC);
         out.clear();
-        send_id.into_iter().for_each(|id| id.write_section(out));
+        if let Some(id) = send_id {
+            id.write_section(out);
+        }
         let start = out.len();
         out.extend_from_slice(&[SectionKind::MQTT.0, SECTION_VERSION, 0, 0, flags]);
         if let Some(version) = self.marks.version {

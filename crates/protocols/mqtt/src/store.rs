@@ -246,7 +246,9 @@ impl Store {
         let topic = known.map_or_else(|| message.topic.into(), |(topic, _)| Arc::clone(topic));
         self.write(Kind::Retained, &topic, stamp, value);
         let slot = self.tables[Kind::Retained as usize].get_mut(&topic);
-        slot.into_iter().for_each(|slot| slot.is_published_here |= slot.stamp == stamp);
+        if let Some(slot) = slot {
+            slot.is_published_here |= slot.stamp == stamp;
+        }
     }
 
     /// Applies an entry at this offset of the stream.
@@ -321,7 +323,9 @@ impl Store {
         let mut n = 0;
         for (kind, table) in Kind::ALL.into_iter().zip(&mut self.tables) {
             for (key, slot) in table.extract_if(.., |_, slot| is_obsolete(slot)) {
-                slot.value.iter().for_each(|value| self.index.remove(kind, &key, value));
+                if let Some(value) = &slot.value {
+                    self.index.remove(kind, &key, value);
+                }
                 self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
                 self.presences.wake(&key);
                 n += 1;
@@ -389,7 +393,9 @@ impl Store {
         if stamp <= slot.stamp {
             return false;
         }
-        slot.value.iter().for_each(|old| self.index.remove(kind, &key, old));
+        if let Some(old) = &slot.value {
+            self.index.remove(kind, &key, old);
+        }
         if let Some(disk) = &self.disk
             && let Some(Value::Retained(message)) = value.as_mut().and_then(Arc::get_mut)
             && belongs_on_disk(&message.payload, &self.index)
@@ -397,7 +403,9 @@ impl Store {
         {
             message.payload = Payload::OnDisk(written);
         }
-        value.iter().for_each(|new| self.index.add(kind, &key, new));
+        if let Some(new) = &value {
+            self.index.add(kind, &key, new);
+        }
         if kind == Kind::Retained {
             self.n_retained_changes += 1;
         } else {

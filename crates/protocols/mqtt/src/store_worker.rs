@@ -209,7 +209,9 @@ impl Protocol for StoreWorker {
                 }
             }
             Event::Cancelled { channel, consumer } => {
-                self.shard(channel).into_iter().for_each(|shard| shard.log.on_cancelled(consumer));
+                if let Some(shard) = self.shard(channel) {
+                    shard.log.on_cancelled(consumer);
+                }
             }
             // The stores are kept through alarms, maintenance and the first part of a shutdown.
             _ => {}

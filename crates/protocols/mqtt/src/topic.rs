@@ -37,7 +37,7 @@ pub(crate) fn check_filter(filter: &str) -> Result<&str, Fault> {
     if filter.split('/').next() == Some(SHARE) {
         let group = filter.split('/').nth(1).unwrap_or_default();
         let is_named = !group.is_empty() && !group.contains(['+', '#']);
-        own = shared_filter(filter).filter(|_| is_named).unwrap_or_default();
+        own = if is_named { shared_filter(filter).unwrap_or_default() } else { Default::default() };
     }
     let is_level = |level: &str| level == "+" || !level.contains(['+', '#']);
     let (before, last) = own.rsplit_once('/').unwrap_or(("", own));

@@ -105,7 +105,7 @@ impl<'a> Address<'a> {
         let path = path_of(audience);
         // Without a scheme, a host looks like a segment. A link's address is never escaped.
         let is_comparable = audience.contains("://") && !path.contains('%');
-        let address = Self::parse(audience).ok().filter(|_| is_comparable);
+        let address = if is_comparable { Self::parse(audience).ok() } else { None };
         let Some(Err(error)) = address.map(|address| address.resolve(vhost)) else { return Ok(()) };
         let is_below = |name: &str| {
             name.split_at_checked(path.len()).is_some_and(|(start, rest)| {

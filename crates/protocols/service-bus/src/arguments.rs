@@ -242,7 +242,10 @@ pub(crate) fn idle_ms(queue: &QueueMeta) -> Option<u64> {
 
 /// Returns the name of the queue or the topic that a queue forwards to.
 pub(crate) fn target_name(target: &DeadLetterTarget) -> &str {
-    target.routing_key.as_ref().filter(|_| target.exchange.is_empty()).unwrap_or(&target.exchange)
+    match &target.routing_key {
+        Some(key) if target.exchange.is_empty() => key,
+        _ => &target.exchange,
+    }
 }
 
 fn put_dead_letter_route(arguments: &mut Table, queue: &str) {

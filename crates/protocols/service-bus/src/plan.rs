@@ -215,7 +215,7 @@ impl Planner<'_> {
     pub fn delete_subscription(&self, topic: &str, name: &str) -> Result<EntityPlan, Error> {
         let (topic, mut plan) = (read::topic(self.vhost, topic)?, EntityPlan::default());
         let path = subscription_queue(&topic.name, name);
-        let queue = read::any_queue(self.vhost, &path).filter(|_| !name.contains('/'));
+        let queue = if name.contains('/') { None } else { read::any_queue(self.vhost, &path) };
         self.remove_queue(&mut plan, queue.ok_or(Error::NotFound(path))?);
         Ok(plan)
     }

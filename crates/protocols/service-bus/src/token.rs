@@ -281,10 +281,14 @@ impl Grant {
 
 /// Returns `sr`, `sig`, `se` and `skn` as sent, if the token has each exactly once.
 fn fields(token: &str) -> Option<[&str; 4]> {
-    let pairs = token.strip_prefix(PREFIX).filter(|_| token.len() <= TOKEN_BYTES_MAX)?;
+    if token.len() > TOKEN_BYTES_MAX {
+        return None;
+    }
+    let pairs = token.strip_prefix(PREFIX)?;
     let only = |name: &str| {
         let mut values = pairs.split('&').filter_map(|pair| pair.trim().strip_prefix(name));
-        values.next().filter(|_| values.next().is_none())
+        let first = values.next()?;
+        values.next().is_none().then_some(first)
     };
     Some([only("sr=")?, only("sig=")?, only("se=")?, only("skn=")?])
 }

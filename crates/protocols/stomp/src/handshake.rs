@@ -78,7 +78,8 @@ pub(crate) fn credentials(
         Transport::Tcp | Transport::WebSocket => connect,
     };
     let login = connect.map_or(Ok(None), |frame| frame.text("login"))?;
-    let certificate = peer.certificate_name.as_ref().filter(|_| settings.logs_in_by_certificate);
+    let certificate =
+        if settings.logs_in_by_certificate { peer.certificate_name.as_ref() } else { None };
     if let (None, Some(name)) = (&login, certificate) {
         return Ok(LoginCredentials::verified(name));
     }

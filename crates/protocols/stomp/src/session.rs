@@ -85,7 +85,9 @@ impl PublishHooks for Hooks<'_> {
     }
 
     fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
-        self.staged.iter_mut().for_each(|all| all.stage(record, Sections::NONE, staged));
+        if let Some(all) = &mut self.staged {
+            all.stage(record, Sections::NONE, staged);
+        }
     }
 
     fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
@@ -621,7 +623,7 @@ impl StompSession {
             let requests = requests.map(|request| Op::Topology(request.into()));
             requests.chain([Op::Subscribe(new.clone().into())])
         };
-        self.ops.extend(ops_with(declare.clone().filter(|_| is_missing)));
+        self.ops.extend(ops_with(if is_missing { declare.clone() } else { None }));
         if declare.is_some() {
             self.second_attempt = ops_with(declare).collect();
         }

@@ -62,7 +62,10 @@ impl<B: Broker> Context<'_, B> {
 
     /// Logs the reason of a refusal, for which the protocol has no field.
     pub(crate) fn log(&mut self, key: u16, refusal: Refusal) {
-        let Some(reply) = refusal.reason.filter(|_| refusal.code != Code::NoStream) else { return };
+        if refusal.code == Code::NoStream {
+            return;
+        }
+        let Some(reply) = refusal.reason else { return };
         if self.now < *self.logs_from {
             return;
         }

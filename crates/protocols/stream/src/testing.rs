@@ -160,7 +160,10 @@ impl Received {
     /// Returns `None` unless this is a Deliver frame whose sizes, counts and checksum are right.
     #[must_use]
     pub fn chunk(&self) -> Option<ReceivedChunk> {
-        let mut rest = Reader(self.content.0.get(1..).filter(|_| self.key == key::DELIVER)?);
+        if self.key != key::DELIVER {
+            return None;
+        }
+        let mut rest = Reader(self.content.0.get(1..)?);
         let committed = if self.version == 2 { Some(rest.u64()?) } else { None };
         let (start, n_entries, n_messages) = (rest.u16()?, rest.u16()?, rest.u32()?);
         let (time, _epoch, first) = (rest.u64()?, rest.u64()?, rest.u64()?);

@@ -665,13 +665,14 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             }
             let spooled;
             let mut slices = [IoSlice::new(&[]); SLICES];
-            let count = match self.spool.as_ref().filter(|_| out.released_len() > 0) {
-                None => out.chunks(&mut slices),
-                Some(spool) => {
-                    spooled = spool.read(out, if wrote { READ_BYTES } else { PROBE_BYTES })?;
-                    slices[0] = IoSlice::new(&spooled);
-                    1
-                }
+            let count = if let Some(spool) = &self.spool
+                && out.released_len() > 0
+            {
+                spooled = spool.read(out, if wrote { READ_BYTES } else { PROBE_BYTES })?;
+                slices[0] = IoSlice::new(&spooled);
+                1
+            } else {
+                out.chunks(&mut slices)
             };
             let slices = slices.get(..count).unwrap_or_default();
             let written = match Pin::new(&mut self.stream).poll_write_vectored(cx, slices)? {

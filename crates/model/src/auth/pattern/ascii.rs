@@ -65,7 +65,7 @@ pub(crate) fn encode(source: &str) -> Cow<'_, str> {
         let table: &[Replacement] = if in_class { &INSIDE_CLASS } else { &OUTSIDE_CLASS };
         let listed = table.iter().find(|(escape, _)| rest.starts_with(escape));
         let listed = listed.map(|(escape, spelling)| (*escape, (*spelling).to_owned()));
-        let braced = braced_escape(rest).filter(|_| !in_class);
+        let braced = if in_class { None } else { braced_escape(rest) };
         let len = match listed.or_else(|| braced.map(|escape| (escape, format!("[{escape}]")))) {
             Some((escape, spelling)) => {
                 offsets.push_str(&format!(" {}", body.len()));

@@ -170,7 +170,11 @@ fn fixed_len(expr: &Expr) -> Option<usize> {
         Expr::Backref { .. } => None,
         Expr::LookAround(..) => Some(0),
         Expr::Repeat { child, lo, hi, .. } => {
-            fixed_len(child)?.checked_mul(*lo).filter(|_| lo == hi)
+            if lo == hi {
+                fixed_len(child)?.checked_mul(*lo)
+            } else {
+                None
+            }
         }
         Expr::Alt(all) => {
             let first = fixed_len(all.first()?)?;

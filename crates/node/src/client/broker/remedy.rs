@@ -36,7 +36,8 @@ pub(super) fn log(
 fn remedy(topology: &Topology, declare: &QueueDeclare, now: Timestamp) -> Option<String> {
     let queue = topology.queue(&declare.vhost, &declare.name)?;
     let default_kind = topology.vhost(&declare.vhost)?.info().default_queue_type;
-    let default_kind = default_kind.filter(|_| !declare.auto_delete).unwrap_or_default();
+    let default_kind =
+        if declare.auto_delete { Default::default() } else { default_kind.unwrap_or_default() };
     let kind = match declare.arguments.get(QUEUE_TYPE) {
         Some(given) => given.as_str()?,
         None => default_kind.name(),

@@ -306,7 +306,7 @@ impl<'a> RunParser<'a> {
         let (properties, body, len) = self.parse(rest)?;
         let plain = PlainMessage::new(properties, body)?;
         // An empty message has no body frame, so the prefix shortcut does not apply.
-        let head = len.checked_sub(body.len() + 1).filter(|_| !body.is_empty());
+        let head = if body.is_empty() { None } else { len.checked_sub(body.len() + 1) };
         self.previous = head.and_then(|head| Some((rest.get(..head)?, plain)));
         Some((plain, len))
     }

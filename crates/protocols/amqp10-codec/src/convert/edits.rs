@@ -57,7 +57,8 @@ impl<'a> Edits<'a> {
             TYPE_ANNOTATION => is_same_type,
             _ => header_of(name, value).is_none_or(|key| !self.is_changed(key.as_bytes())),
         });
-        let now = Basic { type_: self.now.type_.filter(|_| !is_same_type), ..*self.now };
+        let type_ = if is_same_type { None } else { self.now.type_ };
+        let now = Basic { type_, ..*self.now };
         from_basic::write_annotations(map, seen, &now, |key| {
             self.is_changed(key) && !self.prefixed.contains(key)
         });

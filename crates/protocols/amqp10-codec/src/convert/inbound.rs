@@ -127,7 +127,7 @@ impl Inbound {
         message: &Message<'a>,
         options: &InboundOptions,
     ) -> Result<Converted<'a>, InboundError> {
-        let body = plain_data(message).filter(|_| head_bytes(&message.encoded) == 0);
+        let body = if head_bytes(&message.encoded) == 0 { plain_data(message) } else { None };
         match body.and_then(|body| convert_data(&message.head.header, body, options)) {
             Some(converted) => Ok(converted),
             None => self.convert_any(message, options),

@@ -367,7 +367,7 @@ fn take_out_annotations(
     }
     let written = MapBuf::from(written);
     let carried = written.view().get(CARRIED_ANNOTATION);
-    let carried = carried.filter(|_| additions.restore_delivery_annotations);
+    let carried = if additions.restore_delivery_annotations { carried } else { None };
     let sent = carried.and_then(|encoded| Value::decode(encoded.as_bytes()?).ok()?.as_map());
     out.truncate(header_end);
     put_delivery_annotations(out, additions.delivery_annotations, sent.unwrap_or_default());

@@ -60,7 +60,10 @@ pub(super) fn encode(
     let lengths = [annotations.len(), standard.len() + application_properties.len(), footer.len()];
     let len =
         FIXED_BYTES + lengths.into_iter().chain(heads.clone().map(<[u8]>::len)).sum::<usize>();
-    let size = u16::try_from(len).ok().filter(|_| len <= bytes_max).ok_or(len)?;
+    if len > bytes_max {
+        return Err(len);
+    }
+    let size = u16::try_from(len).map_err(|_| len)?;
 
     out.clear();
     out.extend_from_slice(&[SECTION_KIND, SECTION_VERSION]);

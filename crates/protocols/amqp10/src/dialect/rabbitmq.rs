@@ -47,7 +47,9 @@ impl Dialect for RabbitMq {
         };
         let subject = queue.map_or_else(|| "a target".to_owned(), |it| format!("queue '{it}'"));
         let info = MapBuf::new(|map| {
-            queue.into_iter().for_each(|name| map.entry("queue", name));
+            if let Some(name) = queue {
+                map.entry("queue", name);
+            }
             map.entry("reason", Value::Symbol(reason.as_str()));
         });
         (Fault::link(condition, format!("{subject} {problem}")), info)

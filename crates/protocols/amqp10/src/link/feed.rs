@@ -274,7 +274,7 @@ impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
         let n_failed = failed_deliveries(self.delivery, &record);
         let (terms, position) =
             (self.wire.terms, Seq(self.delivery.first_seq.0 + tag - self.first_tag));
-        let locking = self.plan.locking.as_ref().filter(|_| !self.sender.is_settled);
+        let locking = if self.sender.is_settled { None } else { self.plan.locking.as_ref() };
         let lock = locking.map(|it| (self.sender.base_token.plus(tag), it.locked_until(self.now)));
         let history = History { is_redelivered: redelivered, n_failed, position, lock };
         let payload = terms.dialect.encode(self.converter, (&stored, &record), history);

@@ -47,7 +47,10 @@ impl<'a> TransferRun<'a> {
             && !(transfer.more || transfer.aborted)
             && transfer.message_format.unwrap_or(0) == 0
             && (is_settled == is_always_settled || self.settle_mode == SenderSettleMode::Mixed);
-        let delivery_id = transfer.delivery_id.filter(|_| belongs)?;
+        if !belongs {
+            return None;
+        }
+        let delivery_id = transfer.delivery_id?;
         Some(Receipt { delivery_id, is_settled, is_batch: false, transaction: None })
     }
 

@@ -240,7 +240,8 @@ impl Sender {
 
     #[inline]
     fn begin(&mut self, tag: Option<u64>, channel: &mut Channel) -> Progress {
-        let awaited = tag.filter(|_| !self.is_settled).map(|tag| Sent { handle: self.handle, tag });
+        let awaited =
+            if self.is_settled { None } else { tag.map(|tag| Sent { handle: self.handle, tag }) };
         let delivery_count = self.delivery_count;
         (self.credit, self.delivery_count) = (self.credit - 1, delivery_count.wrapping_add(1));
         Progress { delivery_id: channel.begin_delivery(awaited), delivery_count, offset: 0 }

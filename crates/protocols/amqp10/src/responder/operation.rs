@@ -400,8 +400,8 @@ impl<B: Broker> Operation<'_, '_, B> {
         };
         let has_sessions = self.cx.plan(needs_session);
         let owner = has_sessions.then(|| self.with_session(queue, body, |_, owner, _| Ok(owner)));
-        let (owner, session) =
-            (owner.transpose()?, session_id(place, body).filter(|_| has_sessions));
+        let owner = owner.transpose()?;
+        let session = if has_sessions { session_id(place, body) } else { None };
         // The SDKs send 0 for receive-and-delete.
         let keeps_locks = body.get("receiver-settle-mode").and_then(Value::as_u64) != Some(0);
         // The leader keeps the locks of a session's owner for as long as it has the session.

@@ -123,7 +123,8 @@ impl Conversation {
         }
         let opening = self.opening.as_ref().map(|it| it.deadline(now));
         let scans = self.scans.as_ref().and_then(|it| it.deadline());
-        let deliveries = self.deliveries.deadline().filter(|_| self.phase == Phase::Running);
+        let deliveries =
+            if self.phase == Phase::Running { self.deliveries.deadline() } else { None };
         [opening, self.plan.as_ref().map(|it| it.deadline()), scans, deliveries]
             .into_iter()
             .flatten()
@@ -212,12 +213,16 @@ impl Conversation {
             match progress {
                 Progress::None => return Ok(()),
                 Progress::Settled(tag, how) => {
-                    self.scans.iter_mut().for_each(|scans| scans.note_settled(id));
+                    if let Some(scans) = &mut self.scans {
+                        scans.note_settled(id);
+                    }
                     self.deliveries.settle(tag, how, cx);
                     return Ok(());
                 }
                 Progress::Received => {
-                    self.scans.iter_mut().for_each(|scans| scans.note_received(id));
+                    if let Some(scans) = &mut self.scans {
+                        scans.note_received(id);
+                    }
                     (Some(AckKind::Release), true)
                 }
                 Progress::ReleasedBefore => (Some(AckKind::Release), false),
@@ -225,21 +230,28 @@ impl Conversation {
             }
         };
         let saves = &mut Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max).saves;
-        let session = self.session.as_ref().filter(|_| has_changed);
+        let session = if has_changed { self.session.as_ref() } else { None };
         let save = session.map_or(0, |session| saves.note_qos2_change(session));
-        reply.into_iter().for_each(|kind| saves.reply_after(save, kind, id));
+        if let Some(kind) = reply {
+            saves.reply_after(save, kind, id);
+        }
         Ok(())
     }
 
     #[inline]
     pub(super) fn on_confirm(&mut self, confirm: &Confirm, client: &mut ClientState) {
-        self.exchanges.iter_mut().for_each(|it| it.publishes.on_confirm(confirm, client));
+        if let Some(it) = &mut self.exchanges {
+            it.publishes.on_confirm(confirm, client);
+        }
     }
 
     /// Fails if another connection has taken the client id, or the store is gone.
     pub(super) fn check_claim(&self, client: &ClientState) -> Result<(), Fault> {
         let is_open = matches!(self.phase, Phase::Opening | Phase::Running);
-        self.session.as_ref().filter(|_| is_open).map_or(Ok(()), |it| it.check_claim(client.id))
+        match &self.session {
+            Some(session) if is_open => session.check_claim(client.id),
+            _ => Ok(()),
+        }
     }
 
     /// Goes on after input, an event or a timer. `answer` is that of the pending call.
@@ -281,8 +293,8 @@ impl Conversation {
         {
             deliveries.send_waiting(&mut to);
         }
-        if let Some(session) =
-            self.session.as_ref().filter(|_| self.deliveries.in_flight.has_work())
+        if let Some(session) = self.session.as_ref()
+            && self.deliveries.in_flight.has_work()
         {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
             for id in self.deliveries.in_flight.take_work(|| it.saves.note_qos2_change(session)) {
@@ -301,9 +313,12 @@ impl Conversation {
         let Some(completions) = self.deliveries.in_flight.completions() else { return };
         let Some(lookup) = completions.take_request() else { return };
         let queue = self.session.as_ref().and_then(MqttSession::queue);
-        match queue.filter(|_| cx.broker.environment().level.supports_send_ids()) {
-            Some(queue) => _ = cx.call(Call::Lookup { queue, ticket: 0, lookup }),
-            None => completions.forget_oldest(),
+        if let Some(queue) = queue
+            && cx.broker.environment().level.supports_send_ids()
+        {
+            cx.call(Call::Lookup { queue, ticket: 0, lookup });
+        } else {
+            completions.forget_oldest();
         }
     }
 
@@ -407,7 +422,9 @@ impl Conversation {
             if kind == AckKind::Release
                 && let Some(tag) = self.deliveries.in_flight.release(id)
             {
-                self.scans.iter_mut().for_each(|scans| scans.note_settled(id));
+                if let Some(scans) = &mut self.scans {
+                    scans.note_settled(id);
+                }
                 self.deliveries.settle(tag, Settlement::Ack, cx);
             }
             put_ack(cx.out.buf(), cx.version, kind, id, Reason::SUCCESS);
@@ -487,14 +504,18 @@ impl Conversation {
         let publishes = self.exchanges.as_ref().map(|it| &it.publishes);
         let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries, true, cx.broker));
         self.deliveries.close(cx);
-        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.close(cx.client, cx.broker));
+        if let Some(it) = &mut self.exchanges {
+            it.publishes.producer.close(cx.client, cx.broker);
+        }
         if let Some(session) = self.session.take() {
             session.leave(fate, qos2, cx);
         }
     }
 
     pub(super) fn clear_routes(&mut self) {
-        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.clear_routes());
+        if let Some(it) = &mut self.exchanges {
+            it.publishes.producer.clear_routes();
+        }
     }
 
     /// Returns the client's activity as the channel 0, if it has any. Flushes its counters.

@@ -261,7 +261,10 @@ impl Deliveries {
             Some(share) => Grant::shared(&share.filter, share.options, message),
             None => to.subscriptions.grant(message, to.client_id),
         };
-        let qos = grant.as_ref().filter(|_| !source.no_ack).map_or(0, |it| it.qos.min(message.qos));
+        let qos = match &grant {
+            Some(grant) if !source.no_ack => grant.qos.min(message.qos),
+            _ => 0,
+        };
         let id = match qos {
             0 => Some(0),
             _ if self.is_window_full() => None,
@@ -377,7 +380,9 @@ impl Deliveries {
     /// Notes an answer of the client, which shows that it can take messages again.
     #[inline]
     pub(super) fn note_answer(&mut self, broker: &mut impl Broker) {
-        self.consuming.iter_mut().for_each(|consuming| consuming.subscriber.resume(broker));
+        if let Some(consuming) = &mut self.consuming {
+            consuming.subscriber.resume(broker);
+        }
     }
 
     /// Applies the client's settlement of a delivery.

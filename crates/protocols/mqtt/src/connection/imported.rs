@@ -38,7 +38,9 @@ pub(super) fn remove_guess(filter: &str, parts: &mut Parts<'_>) -> Vec<BindingSp
     let specs: Vec<_> = removed.map(|(_, spec)| spec).collect();
     if !specs.is_empty() {
         subscriptions.remove(&guess);
-        scans.iter_mut().for_each(|scans| scans.cancel(&guess));
+        if let Some(scans) = scans {
+            scans.cancel(&guess);
+        }
     }
     specs
 }

@@ -210,7 +210,9 @@ impl InFlight {
 
     #[inline]
     pub(super) fn note_saved(&mut self, save: SaveNumber) {
-        self.reservations.iter_mut().for_each(|all| all.saved = save);
+        if let Some(all) = &mut self.reservations {
+            all.saved = save;
+        }
     }
 
     /// Returns the reservations by id, so that the stored session does not depend on a hasher.
@@ -247,8 +249,10 @@ impl InFlight {
             let is_received = kind == AckKind::Received && !why.is_error();
             return Ok(if is_received { Progress::ReleasedBefore } else { Progress::None });
         };
-        if let (AckKind::Received, Stage::AwaitsReceived) = (kind, sent.stage) {
-            self.reservations.iter_mut().for_each(|all| _ = all.by_id.remove(&id));
+        if let (AckKind::Received, Stage::AwaitsReceived) = (kind, sent.stage)
+            && let Some(all) = &mut self.reservations
+        {
+            all.by_id.remove(&id);
         }
         let progress = match (kind, sent.stage) {
             (AckKind::Ack, Stage::AwaitsAck) | (AckKind::Received, Stage::AwaitsReceived)
@@ -258,7 +262,9 @@ impl InFlight {
             }
             (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(sent.place.tag, Settlement::Ack),
             (AckKind::Complete, Stage::AwaitsComplete) => {
-                if let Some(all) = self.reservations.as_mut().filter(|_| id <= OWN_IDS) {
+                if let Some(all) = self.reservations.as_mut()
+                    && id <= OWN_IDS
+                {
                     all.completed.add(sent.as_completed());
                 }
                 Progress::Completed

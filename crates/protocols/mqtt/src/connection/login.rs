@@ -30,12 +30,14 @@ pub(super) fn start<B: Broker>(connect: &Connect<'_>, cx: &Turn<'_, B>) -> Resul
     let refused = |text| Fault::new(Reason::BAD_CREDENTIALS, text);
     let of_port =
         || mapped(&cx.broker.topology(), PORT_VHOSTS, &cx.broker.socket().local_port.to_string());
-    let with_password = |name: &str, password: &[u8]| match name
-        .rsplit_once(':')
-        .filter(|_| !settings.ignore_colons_in_username)
-    {
-        Some((vhost, user)) => (LoginCredentials::new(user, password), Some(vhost.into())),
-        None => (LoginCredentials::new(name, password), None),
+    let with_password = |name: &str, password: &[u8]| {
+        if !settings.ignore_colons_in_username
+            && let Some((vhost, user)) = name.rsplit_once(':')
+        {
+            (LoginCredentials::new(user, password), Some(vhost.into()))
+        } else {
+            (LoginCredentials::new(name, password), None)
+        }
     };
     let (credentials, vhost) = match (certificate(cx), &settings.anonymous) {
         _ if has_credentials(connect) => {
@@ -61,7 +63,7 @@ fn has_credentials(connect: &Connect<'_>) -> bool {
 }
 
 fn certificate<'a, B>(cx: &'a Turn<'_, B>) -> Option<&'a str> {
-    cx.client.peer.certificate_name.as_deref().filter(|_| cx.hub.settings.ssl_cert_login)
+    if cx.hub.settings.ssl_cert_login { cx.client.peer.certificate_name.as_deref() } else { None }
 }
 
 fn mapped(topology: &Topology, parameter: &str, key: &str) -> Option<Arc<str>> {

@@ -206,8 +206,10 @@ impl Opening {
         // A queue without a record comes from imported definitions.
         let has_queue = queue.is_some() || qos0.is_some();
         let is_present = !self.is_clean_start && previous.map_or(has_queue, lasts);
-        let shares =
-            previous.filter(|_| is_present).map(|it| it.shares.clone()).unwrap_or_default();
+        let shares = match previous {
+            Some(previous) if is_present => previous.shares.clone(),
+            _ => Default::default(),
+        };
         let cancelled_will = will_to_cancel(&store, &self.client_id, is_present, cx);
         let (restored, will) = {
             let topology = cx.broker.topology();
@@ -248,7 +250,7 @@ impl Opening {
             warn!(%error, "the client's will is not permitted, and is ignored");
             self.will = None;
         }
-        let queue = queue.filter(|_| is_present);
+        let queue = if is_present { queue } else { None };
         let queue_lasts_s = queue.as_deref().and_then(policy_expiry_s).unwrap_or(u32::MAX);
         let claim = Claim {
             client_id: Arc::clone(&self.client_id),

@@ -265,7 +265,7 @@ impl RequestPlan {
                 (Some(Awaited::Store(session.sync())), None)
             }
             Step::PromiseRetained => {
-                let scans = scans.as_mut().filter(|_| !self.outcome.scans.is_empty());
+                let scans = if self.outcome.scans.is_empty() { None } else { scans.as_mut() };
                 let ticket = scans.and_then(|scans| scans.promise(session, cx));
                 (ticket.map(Awaited::Store), None)
             }

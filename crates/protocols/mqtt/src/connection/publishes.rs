@@ -198,7 +198,10 @@ impl Publishes {
             self.received.insert(id, Received { digest, is_confirmed: false, is_resent: false });
         }
         let mut save = if retain && is_new { parts.saves.request() } else { 0 };
-        if let Some(ids) = self.send_ids.as_mut().filter(|_| qos == 2 && reason.is_error()) {
+        if let Some(ids) = self.send_ids.as_mut()
+            && qos == 2
+            && reason.is_error()
+        {
             // A refusal frees the packet id, under which an earlier attempt may have been routed.
             ids.free(id);
             save = parts.saves.note_qos2_change(parts.session);
@@ -309,7 +312,9 @@ impl Publishes {
     pub(super) fn release(&mut self, id: u16) -> bool {
         let is_known = self.received.remove(&id).is_some();
         let answers = self.answers();
-        if let Some(ids) = self.send_ids.as_mut().filter(|_| is_known) {
+        if let Some(ids) = self.send_ids.as_mut()
+            && is_known
+        {
             ids.note_release(answers);
             ids.free(id);
         }

@@ -192,7 +192,7 @@ impl Scans {
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        let late_at = self.late_at.filter(|_| self.late_sync.is_none());
+        let late_at = if self.late_sync.is_none() { self.late_at } else { None };
         late_at.into_iter().chain(self.retry_at).chain(self.search_at).min()
     }
 
@@ -340,7 +340,7 @@ impl Scans {
     fn save(&mut self, session: &MqttSession, hub: &Hub, now: Timestamp) {
         let (unanswered, scans) = (self.outbox.unanswered(), self.searches.positions());
         let is_needed = !unanswered.is_empty() || !scans.is_empty();
-        let queue = session.queue().filter(|_| is_needed);
+        let queue = if is_needed { session.queue() } else { None };
         let replay = queue.map(|queue| Replay { queue, unanswered, scans });
         self.progress.save(replay, session, hub, now);
     }

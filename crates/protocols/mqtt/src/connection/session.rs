@@ -301,7 +301,7 @@ impl MqttSession {
             && (self.qos2.is_some() && has(Kind::Qos2)
                 || is_recorded && self.is_durable && has_state)
         {
-            self.write_qos2(qos2.filter(|_| has_state), cx.now);
+            self.write_qos2(if has_state { qos2 } else { None }, cx.now);
         }
         self.release_will(fate, cx);
         if is_recorded {
@@ -331,7 +331,8 @@ impl MqttSession {
     }
 
     fn record(&self, state: SessionState) -> Value {
-        let (queue, shares) = (self.queue.filter(|_| self.is_durable), self.shares.clone());
+        let queue = if self.is_durable { self.queue } else { None };
+        let shares = self.shares.clone();
         Value::Session(SessionRecord { state, expiry_s: self.expiry_s, queue, shares })
     }
 

@@ -126,7 +126,9 @@ pub(super) fn unsubscribe<B: Broker>(
         if parts.session.remove_share(filter) {
             plan.push(Step::Cancel { share: Some(filter.into()) });
         } else if let Some(options) = parts.subscriptions.remove(filter) {
-            parts.scans.iter_mut().for_each(|scans| scans.cancel(filter));
+            if let Some(scans) = &mut parts.scans {
+                scans.cancel(filter);
+            }
             obsolete.extend(take_bindings(filter, Some(options), &own_queue, parts, cx));
         } else {
             existed = !guessed.is_empty();
@@ -326,7 +328,9 @@ fn add_shared<B: Broker>(
     if is_leftover {
         let queue =
             cx.broker.topology().queue(&cx.client.vhost, &topic::shared_queue(filter)).cloned();
-        queue.into_iter().for_each(|queue| plan.push(Step::Clear { filter: filter.into(), queue }));
+        if let Some(queue) = queue {
+            plan.push(Step::Clear { filter: filter.into(), queue });
+        }
     }
     parts.session.add_share(share.clone());
     share

@@ -285,7 +285,9 @@ impl Log {
 
     fn void_before(&mut self, base: u64) {
         self.least_base = base;
-        self.batch.iter_mut().for_each(|batch| batch.is_overtaken = true);
+        if let Some(batch) = &mut self.batch {
+            batch.is_overtaken = true;
+        }
     }
 
     fn on_compacted(&mut self, offset: u64) {
@@ -361,10 +363,14 @@ impl Log {
         if !self.is_complete {
             return;
         }
-        fence.into_iter().for_each(|offset| self.store.lock().sweep(offset, now));
+        if let Some(offset) = fence {
+            self.store.lock().sweep(offset, now);
+        }
         let is_due = self.compaction == Compaction::Idle && self.is_oversized();
         let wants_sweep = now >= self.sweep_at && self.store.lock().wants_sweep();
-        if let Some(offset) = fence.filter(|_| is_due) {
+        if let Some(offset) = fence
+            && is_due
+        {
             let ticket = self.store.lock().rewrite_all(now);
             self.compaction = Compaction::Rewriting { offset, ticket };
         } else if (is_due || wants_sweep) && now >= self.fence_at {

@@ -129,10 +129,12 @@ impl Upkeep {
             }
             let (mut of_expiry, mut others) = (Vec::new(), Vec::new());
             for queue in vhost.queues().filter(|queue| is_durable_queue(queue)) {
-                match self.task(queue, goal).filter(|_| !self.resting.contains_key(&queue.id)) {
-                    Some(Task::Lengthen) => of_expiry.push(queue.id),
-                    Some(Task::Convert | Task::Renew) => others.push(queue.id),
-                    None => {}
+                if !self.resting.contains_key(&queue.id) {
+                    match self.task(queue, goal) {
+                        Some(Task::Lengthen) => of_expiry.push(queue.id),
+                        Some(Task::Convert | Task::Renew) => others.push(queue.id),
+                        None => {}
+                    }
                 }
             }
             self.due.extend(others);
@@ -189,8 +191,8 @@ impl Upkeep {
     /// Answers do not name their queue, so after a failure all queues of the batch stay resting.
     fn finish_batch(&mut self) {
         let Batch { tasks, has_failed, .. } = std::mem::take(&mut self.batch);
-        for (id, task) in tasks.into_iter().filter(|_| !has_failed) {
-            if task != Task::Renew {
+        for (id, task) in tasks {
+            if !has_failed && task != Task::Renew {
                 // The next search looks for its next task.
                 self.resting.insert(id, Timestamp(0));
             }

@@ -195,7 +195,7 @@ fn parse_ssl(value: &[u8]) -> Result<Option<ProxyTls>, HeaderError> {
             cipher = Some(String::from_utf8_lossy(&tlv.value).into_owned());
         }
     }
-    let session = protocol.zip(cipher).filter(|_| flags & CLIENT_SSL != 0);
+    let session = if flags & CLIENT_SSL != 0 { protocol.zip(cipher) } else { None };
     Ok(session.map(|(protocol, cipher)| ProxyTls { protocol, cipher }))
 }
 

@@ -221,8 +221,10 @@ async fn read_request(
 /// Decodes the value of an `Authorization` header with the scheme `Basic`.
 fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) = str::from_utf8(value).ok()?.split_once(' ')?;
-    let pair =
-        STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let pair = STANDARD.decode(encoded.trim()).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
     Some((str::from_utf8(&pair[..colon]).ok()?.to_owned(), pair[colon + 1..].to_vec()))
 }

@@ -76,7 +76,7 @@ fn plan_target(
 }
 
 fn publish_to(exchange: &str, key: &str, declare: Option<Op>) -> LinkPlan {
-    let token = key.strip_prefix(REPLY_PREFIX).filter(|_| exchange.is_empty());
+    let token = if exchange.is_empty() { key.strip_prefix(REPLY_PREFIX) } else { None };
     let check_reply = token.map(|token| Op::CheckReply(token.into()));
     let ops = [Some(Op::CheckWrite(exchange.to_owned())), declare, check_reply];
     let route = Route::Fixed(encode_address(exchange.as_bytes(), key.as_bytes()));
@@ -116,7 +116,9 @@ fn plan_source(
         stream.map(|it| Filters::of_stream(source.filter, it)).unwrap_or_default();
     let is_stream = stream.is_some();
     for (property, argument) in ARGUMENTS {
-        if let Some(value) = attach.properties.get(property).filter(|_| !is_stream) {
+        if let Some(value) = attach.properties.get(property)
+            && !is_stream
+        {
             arguments.insert(argument, to_field_value(value));
         }
     }

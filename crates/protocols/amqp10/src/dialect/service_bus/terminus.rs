@@ -23,7 +23,10 @@ const DESTINATION: &str = "com.microsoft:transfer-destination-address";
 
 /// Returns the address to which a link sends via its own.
 pub(crate) fn destination_of<'a>(attach: &Attach<'a>) -> Option<&'a str> {
-    let address = attach.properties.get(DESTINATION).filter(|_| attach.role == Role::Sender)?;
+    if attach.role != Role::Sender {
+        return None;
+    }
+    let address = attach.properties.get(DESTINATION)?;
     address.as_text().filter(|address| !address.is_empty())
 }
 

@@ -146,7 +146,10 @@ impl Tokens {
         now: Timestamp,
     ) -> bool {
         let is_due = self.renewal_at.is_some_and(|at| at <= now);
-        let Some((user, vhost)) = self.owner.as_ref().filter(|_| is_due) else { return false };
+        if !is_due {
+            return false;
+        }
+        let Some((user, vhost)) = &self.owner else { return false };
         self.renewal_at = Some(now.plus(CLAIMS_RENEWAL_MS));
         let vhost = topology.vhost(vhost);
         self.grants.retain(|scope, token| {

@@ -109,7 +109,9 @@ impl Outbox {
             unreachable!("the window has room");
         };
         let packet = self.encode(delivery_of(found, id, qos), found, window, version, now);
-        packet.into_iter().for_each(|packet| self.enqueue(packet, window));
+        if let Some(packet) = packet {
+            self.enqueue(packet, window);
+        }
     }
 
     /// Adds a delivery of an earlier connection. Returns `false` if it no longer fits the client.
