@@ -15,25 +15,44 @@
 //! Messages are stored in AMQP 0-9-1 encoding; other protocols convert at the edge.
 //!
 //! An implementation of [`Protocol`] is built from these parts, so that permissions, limits, error
-//! texts and statistics are the same for every client:
+//! texts and statistics are the same for every client. A module imports only those below it:
 //!
-//! | Type | Scope | Purpose |
-//! |---|---|---|
-//! | [`ClientState`] | connection | identity, counters, settlement batching, firehose |
-//! | `connection::ConnectionCore` | connection | heartbeats, token expiry, the end and the snapshot |
-//! | `connection::Login` | connection | authentication, connection limits, access to the vhost |
-//! | `connection::Operations` | channel | waits for an external backend's permissions |
-//! | [`Access`] | request | permission checks and topology lookups |
-//! | [`AlarmState`] | connection | blocks publishers during a resource alarm |
-//! | `subscriber::Consumers` | connection | finds the consumer of a delivery; timers |
-//! | [`Publisher`] | channel | admission, routing and publisher confirms |
-//! | `StagedMessages` | transaction | publishes that wait for a commit |
-//! | `Commit` | transaction | the checks and the publishing of a commit |
-//! | `Subscriber` | channel | consumers, prefetch, settlements, timeouts and receipts |
-//! | `Declarer` | channel | declare, delete, purge, bind and unbind |
-//! | `stream::StreamPublisher` | channel | publishes to a stream, with deduplication |
-//! | `stream::StreamReader` | channel | reads a stream without acks, alone or in a group |
-//! | [`ChannelStats`] | channel | message counters by exchange and queue |
+//! | Module | Job |
+//! |---|---|
+//! | `contract` | the names of the contract |
+//! | `internal` | `LocalClient`, a protocol without frames |
+//! | `shell` | `Shell`: the inbox, timers, draining and reports around a protocol's frames |
+//! | `protocol` | `Protocol`, through which the node drives a connection |
+//! | `connection` | heartbeats, the login, token expiry, and waits for an external backend |
+//! | `stream` | publishes to a stream with deduplication, and reads it without acks |
+//! | `subscriber` | consumers, prefetch, settlements, timeouts and receipts |
+//! | `declarer` | declare, delete, purge, bind and unbind |
+//! | `publisher` | admission, routing, publisher confirms and the commit of a transaction |
+//! | `confirms` | the publishes that wait for a confirm |
+//! | `route_cache` | a channel's recent routes |
+//! | `stats` | a channel's counters by exchange and queue |
+//! | `firehose` | reports messages to the firehose and to traces |
+//! | `objects` | charges the memory of what a client creates |
+//! | `access` | permission checks and topology lookups |
+//! | `client` | [`ClientState`]: identity, counters and the batching of settlements |
+//! | `broker` | `Broker`, with its calls, events and reports |
+//! | `environment` | `Environment`: the settings, feature level, budgets and counters of a node |
+//! | `lock` | the locks on deliveries that outlast their consumers |
+//! | `ledger` | the totals and bounds of what clients create |
+//! | `memory` | the budget for large messages |
+//! | `interceptors` | stamps published messages |
+//! | `alarm` | blocks publishers during a resource alarm |
+//! | `info` | snapshots of connections, channels and consumers |
+//! | `error` | reply codes and texts |
+//! | `config` | a connection's settings and its peer |
+//! | `output` | the bytes for the socket |
+//! | `unacked` | unacknowledged deliveries |
+//! | `tag_runs` | runs of consecutive tags |
+//! | `turn_budget` | the messages that one turn may route |
+//! | `assembly` | collects a large message in one buffer |
+//! | `deferred` | polls a backend's future |
+//! | `small_map` | a map whose first entry needs no allocation |
+//! | `limits` | the fixed limits |
 
 #![forbid(unsafe_code)]
 

@@ -4,19 +4,32 @@
 //! its own. Frames and events only change state and mark their link. The end of each call *flushes*
 //! the marked links, so outcomes leave as ranges and credit reaches a queue once per batch.
 //!
+//! A module imports only those below it:
+//!
 //! | Module | Job |
 //! |---|---|
 //! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
 //! | `handshake` | the protocol headers, SASL and `open` |
 //! | `late_login` | the login by a Service Bus token, which follows `open` |
 //! | `key_login` | the login by a Service Bus key as a password |
-//! | `sessions`, `session` | pass frames and events to their session and link, and end those |
-//! | `channel` | a session's windows and unsettled deliveries |
+//! | `responder` | the requests of Service Bus |
+//! | `discharge` | commits and rolls back transactions |
+//! | `sessions` | passes frames and events to their session |
+//! | `session` | passes them to their link, and ends links |
 //! | `link` | a link from its attach to its detach, in either direction |
-//! | `job` | the operations of an attach or a request that may wait for the node |
+//! | `outbox` | the batches of Service Bus |
+//! | `publish` | passes a message to the frontend or to its transaction |
+//! | `job` | runs the operations of an attach or a request, which may wait for the node |
+//! | `shared` | the state that all sessions share |
+//! | `transactions` | keeps the work of transactions |
 //! | `dialect` | the meaning of addresses, outcomes and annotations, and the management nodes |
-//! | `responder`, `outbox` | the requests and the batches of Service Bus |
-//! | `transactions` | keeps the work of transactions, and commits it |
+//! | `receipt` | answers a client's transfer |
+//! | `channel` | a session's windows and unsettled deliveries |
+//! | `terminus` | the address and the filters of an attach |
+//! | `selector` | applies a stream's filter to a message |
+//! | `fault` | errors and their scopes |
+//! | `settings` | the listener's settings |
+//! | `limits` | the fixed limits |
 //!
 //! `leveret-amqp10` has the wire format and the conversion of messages. This crate is internal.
 

@@ -4,7 +4,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
+//! | `connection` | implements the shell's `Wire`: the frames and the phases of a connection |
 //! | `handshake` | reads the version, heart-beats, credentials and vhost of a CONNECT |
 //! | `session` | executes the frames of an open connection, in order |
 //! | `responses` | holds back receipts until the earlier messages are confirmed |

@@ -4,7 +4,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
+//! | `connection` | implements the shell's `Wire`: the frames and the phases of a connection |
 //! | `handshake`, `renewal` | the steps up to an open vhost, and the update of a secret |
 //! | `session` | executes the commands of an open connection, and routes its events |
 //! | `publishers`, `subscriptions`, `queries`, `changes` | the state that those commands leave |

@@ -12,6 +12,7 @@ mod manifest;
 mod node;
 mod protocols;
 mod queue;
+mod released;
 mod source;
 mod words;
 
@@ -76,6 +77,7 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     if path.ends_with(".rs") {
         findings.extend(source::check(path, text));
         findings.extend(doc_tests::check(root, path, text));
+        findings.extend(released::check(path, text));
         findings.extend(node::check(path, text));
         findings.extend(protocols::check(path, text));
         findings.extend(queue::check(path, text));

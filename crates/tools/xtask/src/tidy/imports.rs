@@ -9,10 +9,12 @@ use super::Finding;
 
 /// The source directories whose `lib.rs` lists the modules, highest first, in the first column of a
 /// table.
-pub(super) const ORDERED_CRATES: [&str; 6] = [
+pub(super) const ORDERED_CRATES: [&str; 8] = [
     "crates/engine/src/",
+    "crates/frontend/src/",
     "crates/model/src/",
     "crates/node/src/",
+    "crates/protocols/amqp10/src/",
     "crates/server/src/",
     "crates/services/config/src/",
     "crates/services/management/src/",
