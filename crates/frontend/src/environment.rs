@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_model::format::QueueFormat;
+use leveret_model::view::streams::ErrorCounts;
 use parking_lot::Mutex;
 
 use crate::config::ConnectionSettings;
@@ -11,7 +12,7 @@ use crate::interceptors::Interceptors;
 use crate::ledger::ObjectLedger;
 use crate::memory::MemoryBudget;
 
-/// The settings, the feature level and the budgets that all connections of a node share.
+/// The settings, the feature level, the budgets and the counters that a node's connections share.
 ///
 /// It is no part of the released API, so it can gain fields. The default is a standalone broker at
 /// feature level 0 with unlimited budgets.
@@ -32,6 +33,8 @@ pub struct Environment {
     pub memory: Arc<MemoryBudget>,
     /// The totals of what clients have created, unless the broker does not count that.
     pub objects: Option<Arc<ObjectLedger>>,
+    /// The error codes that clients of the stream protocol have been sent.
+    pub stream_errors: ErrorCounts,
 }
 
 impl Environment {

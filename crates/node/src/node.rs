@@ -380,7 +380,7 @@ impl Node {
     /// Returns the management API's access to streams and their clients.
     #[doc(hidden)]
     pub fn streams(&self) -> StreamAdmin<'_> {
-        StreamAdmin::new(&self.state, &self.origin, &self.views)
+        StreamAdmin::new(&self.state, &self.origin)
     }
 
     /// Reports to `observer` whether a federated queue should pull. Only its leader has demand.

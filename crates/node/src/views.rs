@@ -18,7 +18,6 @@ use leveret_engine::counter::Counter;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::timeline::Inbox;
-use leveret_engine::view::streams::ErrorCounts;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
     DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolLogins,
@@ -54,7 +53,6 @@ pub struct NodeViews {
     stats: Arc<Stats>,
     auth: Arc<Authenticator>,
     traffic: TrafficView,
-    stream_errors: Arc<ErrorCounts>,
 }
 
 impl NodeViews {
@@ -69,7 +67,6 @@ impl NodeViews {
             stats: Arc::clone(stats),
             auth: Arc::clone(auth),
             traffic: TrafficView::new(state, stats),
-            stream_errors: Arc::default(),
         })
     }
 

@@ -1,14 +1,12 @@
 //! [`StreamAdmin`]: asks the leaders of streams, and this node's connections for their stream
 //! publishers and consumers.
 
-use std::sync::Arc;
-
 use leveret_engine::queue::lookup::LookupError;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, Tracking};
 use leveret_engine::view::streams::{ErrorCounts, StreamClients};
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
 
-use super::{NodeViews, led_queue};
+use super::led_queue;
 use crate::proxy::OriginProxy;
 use crate::state::{Errand, NodeState};
 
@@ -17,12 +15,11 @@ use crate::state::{Errand, NodeState};
 pub struct StreamAdmin<'a> {
     state: &'a NodeState,
     origin: &'a OriginProxy,
-    errors: &'a Arc<ErrorCounts>,
 }
 
 impl<'a> StreamAdmin<'a> {
-    pub(crate) fn new(state: &'a NodeState, origin: &'a OriginProxy, views: &'a NodeViews) -> Self {
-        Self { state, origin, errors: &views.stream_errors }
+    pub(crate) fn new(state: &'a NodeState, origin: &'a OriginProxy) -> Self {
+        Self { state, origin }
     }
 
     /// Asks a connection for its publishers and consumers. `answer` is dropped if there is no such
@@ -57,7 +54,7 @@ impl<'a> StreamAdmin<'a> {
 
     /// Returns the counters that the connections of the stream protocol share.
     #[must_use]
-    pub fn errors(&self) -> &'a Arc<ErrorCounts> {
-        self.errors
+    pub fn errors(&self) -> &'a ErrorCounts {
+        &self.state.environment().stream_errors
     }
 }

@@ -13,7 +13,7 @@ use leveret_frontend::{
     ChannelInfo, ChannelStats, ClientState, ConnectionEnd, ConnectionInfo, ConnectionSettings,
     ConnectionState, assembly,
 };
-use leveret_model::view::streams::{ErrorCounts, StreamClients};
+use leveret_model::view::streams::StreamClients;
 use leveret_model::{Delivery, Timestamp};
 
 use crate::command::{Command, ParseError, Request};
@@ -51,23 +51,21 @@ pub struct Stream {
 #[derive(Debug)]
 struct Shared {
     stats: ChannelStats,
-    errors: Arc<ErrorCounts>,
     logs_from: Timestamp,
 }
 
 impl Shared {
     #[inline]
     fn context<'a, B>(&'a mut self, turn: &'a mut Turn<'_, B>) -> Context<'a, B> {
-        let Self { stats, errors, logs_from } = self;
+        let Self { stats, logs_from } = self;
         let Turn { shell: ShellState { client, core, consumers, .. }, broker, out, now } = turn;
-        Context { client, core, consumers, stats, errors, logs_from, broker, out, now: *now }
+        Context { client, core, consumers, stats, logs_from, broker, out, now: *now }
     }
 }
 
 impl Stream {
     /// Sets the listener's settings and the address to advertise, before any input.
     pub fn configure(&mut self, settings: Arc<Settings>, address: Address) {
-        self.shared.errors = Arc::clone(&settings.errors);
         self.terms.settings = settings;
         self.terms.address = address;
     }
@@ -169,11 +167,7 @@ impl Wire for Stream {
     fn new(_client: &ClientState, config: Arc<ConnectionSettings>, now: Timestamp) -> Self {
         static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         Self {
-            shared: Shared {
-                stats: ChannelStats::default(),
-                errors: Arc::clone(&DEFAULTS.errors),
-                logs_from: now,
-            },
+            shared: Shared { stats: ChannelStats::default(), logs_from: now },
             terms: Terms {
                 config,
                 settings: Arc::clone(&DEFAULTS),

@@ -8,7 +8,6 @@ use leveret_frontend::{
     ChannelException, ChannelStats, ClientState, ConnectionEnd, ErrorReply, Output,
 };
 use leveret_model::queue::lookup::LookupError;
-use leveret_model::view::streams::ErrorCounts;
 use leveret_model::{BrokerError, Timestamp};
 
 use crate::frame::{Code, FrameWriter, RequestId, key, put_empty_response};
@@ -20,7 +19,6 @@ pub(crate) struct Context<'a, B> {
     pub(crate) core: &'a mut ConnectionCore,
     pub(crate) consumers: &'a mut Consumers,
     pub(crate) stats: &'a mut ChannelStats,
-    pub(crate) errors: &'a ErrorCounts,
     /// When the next refusal may be logged.
     pub(crate) logs_from: &'a mut Timestamp,
     pub(crate) broker: &'a mut B,
@@ -43,7 +41,8 @@ impl<B: Broker> Context<'_, B> {
     /// Counts a code that is sent `n` times, for the metrics.
     pub(crate) fn count(&self, code: Code, n: u64) {
         if code != Code::Ok {
-            (0..n).for_each(|_| self.errors.count(code as u16));
+            let errors = &self.broker.environment().stream_errors;
+            (0..n).for_each(|_| errors.count(code as u16));
         }
     }
 

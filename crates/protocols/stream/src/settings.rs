@@ -6,7 +6,6 @@ use leveret_codec::{Table, Value};
 use leveret_frontend::ConnectionSettings;
 use leveret_frontend::connection::LoginCredentials;
 use leveret_model::topology::super_streams::PARTITIONS_MAX;
-use leveret_model::view::streams::ErrorCounts;
 
 /// The settings that all connections of the stream protocol share.
 #[derive(Clone, Debug)]
@@ -25,8 +24,6 @@ pub struct Settings {
     pub post_filter_platforms: Vec<String>,
     /// The login of SASL `ANONYMOUS`, which is not offered without one.
     pub anonymous_login: Option<LoginCredentials>,
-    /// The node's counts of the response codes that report an error.
-    pub errors: Arc<ErrorCounts>,
 }
 
 /// The defaults of the configuration, but without an anonymous login or post-filters.
@@ -40,7 +37,6 @@ impl Default for Settings {
             batch_bytes_max: 64 * 1024 * 1024,
             post_filter_platforms: Vec::new(),
             anonymous_login: None,
-            errors: Arc::default(),
         }
     }
 }

@@ -173,9 +173,8 @@ impl Server {
                 self.serve_protocol(socket, backlog, protocol, self.acceptor(tls, serving))
             }
             Role::Stream(settings) => {
-                let errors = Arc::clone(self.node.streams().errors());
                 let live = self.live.config.subscribe();
-                let protocol = self.protocol(kind, || settings(config, live, errors));
+                let protocol = self.protocol(kind, || settings(config, live));
                 self.serve_protocol(socket, backlog, protocol, self.acceptor(tls, serving))
             }
             Role::Mqtt(settings) => {

@@ -11,7 +11,6 @@ use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::TlsSection;
 use leveret_config::Config;
 use leveret_engine::view::ListenerView;
-use leveret_engine::view::streams::ErrorCounts;
 use leveret_protocol_mqtt::Hub;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -140,7 +139,7 @@ pub(crate) enum Role {
     Protocol(fn(&Config) -> ProtocolListener),
     /// Like `Protocol`, with the state that all MQTT services share.
     Mqtt(fn(&Config, Arc<Hub>) -> ProtocolListener),
-    /// Like `Protocol`, with the reloaded settings and the counts of the stream protocol's errors.
+    /// Like `Protocol`, with the reloaded settings.
     Stream(StreamListenerFn),
     /// Like `Protocol`, with the settings of `[amqp]` as they are reloaded.
     WebAmqp(fn(Receiver<Arc<Config>>) -> ProtocolListener),
@@ -148,7 +147,7 @@ pub(crate) enum Role {
     Metrics,
 }
 
-type StreamListenerFn = fn(&Config, Receiver<Arc<Config>>, Arc<ErrorCounts>) -> ProtocolListener;
+type StreamListenerFn = fn(&Config, Receiver<Arc<Config>>) -> ProtocolListener;
 
 /// A service, with or without TLS.
 #[derive(Clone, Copy)]

@@ -4,19 +4,14 @@ use super::amqp10::{allows_anonymous, anonymous_login};
 use crate::net::listener::protocol::{Endpoints, ProtocolListener};
 use leveret_config::Config;
 use leveret_config::stream::Stream;
-use leveret_engine::view::streams::ErrorCounts;
 use leveret_protocol_stream::{Address, Connection, Settings};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
-pub(super) fn listener(
-    config: &Config,
-    live: Receiver<Arc<Config>>,
-    errors: Arc<ErrorCounts>,
-) -> ProtocolListener {
+pub(super) fn listener(config: &Config, live: Receiver<Arc<Config>>) -> ProtocolListener {
     let stream = &config.stream;
-    let at_start = Arc::new(settings(config, errors));
+    let at_start = Arc::new(settings(config));
     let section = Arc::new(stream.clone());
     ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
         let settings = current(&at_start, &live.borrow());
@@ -34,7 +29,7 @@ fn current(at_start: &Arc<Settings>, reloaded: &Config) -> Arc<Settings> {
     Arc::new(Settings { anonymous_login: None, ..Settings::clone(at_start) })
 }
 
-fn settings(config: &Config, errors: Arc<ErrorCounts>) -> Settings {
+fn settings(config: &Config) -> Settings {
     let stream = &config.stream;
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     Settings {
@@ -45,7 +40,6 @@ fn settings(config: &Config, errors: Arc<ErrorCounts>) -> Settings {
         batch_bytes_max: bytes(stream.max_uncompressed_sub_entry_batch_size.0),
         post_filter_platforms: stream.post_filter_platforms.clone(),
         anonymous_login: anonymous_login(config),
-        errors,
     }
 }
 
@@ -96,12 +90,12 @@ mod tests {
     #[test]
     fn anonymous_login_needs_a_user_and_follows_the_reloaded_mechanisms() {
         let mut config = Config::default();
-        let at_start = Arc::new(settings(&config, Arc::default()));
+        let at_start = Arc::new(settings(&config));
         assert!(current(&at_start, &config).anonymous_login.is_some());
         config.amqp.auth_mechanisms = vec!["PLAIN".to_owned()];
         assert!(current(&at_start, &config).anonymous_login.is_none());
         config.amqp10.anonymous_user.clear();
-        assert!(settings(&config, Arc::default()).anonymous_login.is_none());
+        assert!(settings(&config).anonymous_login.is_none());
     }
 
     #[test]

@@ -52,7 +52,7 @@ fn refused_login_or_vhost_is_answered_and_closes() {
         world.send(client, &handshake(0, 0)[..n_steps].concat());
         world.take_frames(client);
         assert_eq!(world.call(client, key, request), code(expected));
-        assert_eq!(world.settings.errors.get(expected as u16), 1);
+        assert_eq!(world.node.environment.stream_errors.get(expected as u16), 1);
         assert_closes(&mut world, client);
     }
 }
