@@ -18,12 +18,13 @@ use leveret_frontend::{
 };
 use leveret_model::{Delivery, Timestamp};
 
+use crate::context::Context;
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Splitter, Version, padding_len};
 use crate::handshake::{self, Heartbeats, Terms, negotiate_version};
 use crate::limits::CLOSE_WAIT_MS;
 use crate::responses::Response;
-use crate::session::{CHANNEL, Context, StompSession};
+use crate::session::{CHANNEL, StompSession};
 use crate::settings::{Settings, Transport};
 use crate::writer::{FrameWriter, HEARTBEAT, put_error};
 

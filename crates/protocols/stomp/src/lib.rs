@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod connection;
+mod context;
 mod declare;
 mod destination;
 mod fault;

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use leveret_codec::Table;
 use leveret_frontend::assembly;
 use leveret_frontend::connection::Operations;
@@ -16,18 +15,16 @@ use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
-    Access, Answer, ChannelInfo, ChannelStats, ClientState, Commit, Confirmation,
-    ConnectionSettings, Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put,
-    Staged, StagedMessages, StagingFailure, Subscriber, check_body_size,
+    Access, Answer, ChannelInfo, ChannelStats, ClientState, Commit, Confirmation, Declarer,
+    Message, Output, Publisher, Put, StagedMessages, StagingFailure, Subscriber, check_body_size,
 };
 use leveret_model::queue::lookup::{Found, LookupError};
-use leveret_model::record::sections::Sections;
 use leveret_model::view::DeleteConditions;
 use leveret_model::{
     BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Command, Confirm, ConsumerId, Delivery,
-    NewRecord, Timestamp,
 };
 
+use crate::context::Context;
 use crate::declare;
 use crate::destination::{self, Destination, TEMP_QUEUE};
 use crate::fault::{Fault, Outcome};
@@ -41,59 +38,6 @@ use crate::usage::Charge;
 
 /// The number of the connection's channel.
 pub(crate) const CHANNEL: u16 = 1;
-
-/// The connection's state and the node, as the session needs them.
-pub(crate) struct Context<'a, B> {
-    pub(crate) client: &'a mut ClientState,
-    pub(crate) consumers: &'a mut Consumers,
-    pub(crate) config: &'a ConnectionSettings,
-    pub(crate) terms: &'a Terms,
-    pub(crate) broker: &'a mut B,
-    pub(crate) now: Timestamp,
-    /// The buffer in which the current frame was collected, if it is large.
-    pub(crate) assembled: Option<&'a Bytes>,
-}
-
-impl<B> Context<'_, B> {
-    fn for_subscriber<'s>(&'s mut self, stats: &'s mut ChannelStats) -> SubscribeContext<'s, B> {
-        let Self { client, consumers, broker, now, .. } = self;
-        SubscribeContext { client, consumers, stats, broker, now: *now }
-    }
-
-    fn for_publisher<'s>(
-        &'s mut self,
-        stats: &'s mut ChannelStats,
-        staged: Option<&'s mut StagedMessages>,
-    ) -> PublishContext<'s, B, Hooks<'s>> {
-        PublishContext {
-            client: self.client,
-            stats,
-            broker: self.broker,
-            hooks: Hooks { staged },
-            now: self.now,
-        }
-    }
-}
-
-struct Hooks<'a> {
-    staged: Option<&'a mut StagedMessages>,
-}
-
-impl PublishHooks for Hooks<'_> {
-    fn is_transactional(&self) -> bool {
-        self.staged.is_some()
-    }
-
-    fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
-        if let Some(all) = &mut self.staged {
-            all.stage(record, Sections::NONE, staged);
-        }
-    }
-
-    fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
-        unreachable!("no message is mandatory");
-    }
-}
 
 #[derive(Debug)]
 enum Op {
