@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use leveret_model::counter::Counters;
 use leveret_model::format::QueueFormat;
 use leveret_model::view::streams::ErrorCounts;
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub struct Environment {
     pub memory: Arc<MemoryBudget>,
     /// The totals of what clients have created, unless the broker does not count that.
     pub objects: Option<Arc<ObjectLedger>>,
+    /// The events that the node has counted.
+    pub counters: Counters,
     /// The error codes that clients of the stream protocol have been sent.
     pub stream_errors: ErrorCounts,
 }

@@ -154,7 +154,6 @@ pub(crate) struct NodeState {
     ids: Ids,
     link_watch: LinkWatch,
     timeline: Arc<Inbox>,
-    counters: Counters,
     /// The runner for work that must not stall the other tasks of its thread.
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     spool_directory: OnceLock<PathBuf>,
@@ -215,7 +214,6 @@ impl NodeState {
             ids: Ids::new(membership),
             link_watch: LinkWatch::default(),
             timeline: Arc::default(),
-            counters: Counters::default(),
             lease: NodeLease::default(),
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
@@ -428,7 +426,7 @@ impl NodeState {
     }
 
     pub(crate) fn counters(&self) -> &Counters {
-        &self.counters
+        &self.environment.counters
     }
 
     /// Returns the inbox of the timeline. Its lock is the last in the lock order.

@@ -34,7 +34,6 @@ pub(crate) mod stopped;
 mod time_file;
 mod view;
 
-
 pub(crate) use displacement::Displacement;
 pub(crate) use maintenance::Maintenance;
 pub(crate) use majority::MajorityWatch;

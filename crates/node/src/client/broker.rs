@@ -177,7 +177,9 @@ impl Broker for NodeBroker<'_, '_> {
             Report::Skipped(queue, n) => {
                 state.record_drop_in(queue, DropCause::MaxLength, n, self.turn);
             }
-            Report::VisibilityTimeouts(n) => state.counters().add(Counter::VisibilityTimeouts, n),
+            Report::VisibilityTimeouts(n) => {
+                state.counters().add(Counter::VisibilityTimeouts, n);
+            }
             Report::ChannelFailed(exception) => log_channel_error(exception),
             Report::DeclareRefused(declare, error) => {
                 remedy::log(&self.topology(), declare, error, now);
