@@ -1,8 +1,8 @@
 //! The sections of the authentication backends: `[auth.http]`, `[auth.ldap]` and `[auth.cache]`.
 
 use super::tls_section::Verify;
-use super::values;
-use super::values::Secret;
+use leveret_settings::values;
+use leveret_settings::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The `[definitions]` section.
 
 use crate::tls_section::Verify;
-use crate::values::{self, Secret};
+use leveret_settings::values::{self, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -195,5 +195,22 @@ impl Environment {
 /// Extracts the global level from a `RABBITMQ_LOG` list such as `debug,+color`.
 fn level(list: &str) -> Option<&'static str> {
     let mut parts = list.split(',').map(str::trim);
-    parts.find_map(|part| super::values::level(part).ok())
+    parts.find_map(|part| log_level(part).ok())
+}
+
+/// Converts a RabbitMQ log level to leveret's.
+pub(crate) fn log_level(value: &str) -> Result<&'static str, String> {
+    Ok(match value {
+        // A range of levels becomes its most verbose one.
+        "debug" | "=debug" | "!=info" | "<=notice" | "<warning" => "debug",
+        "info" | "notice" => "info",
+        "warning" | "warn" => "warn",
+        "error" | "critical" | "alert" | "emergency" => "error",
+        "none" => "off",
+        _ => {
+            return Err(format!(
+                "{value} is not a level: expected debug, info, warning, error or none"
+            ));
+        }
+    })
 }

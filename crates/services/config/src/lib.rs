@@ -24,12 +24,8 @@
 //! | [`websocket`] | finds and validates the sections of WebSocket listeners |
 //! | [`tls`] | the effective TLS settings of each listener |
 //! | `model` | `Config`, its smaller sections and their defaults |
-//! | [`amqp10`] | the section of AMQP 1.0 |
 //! | [`interceptors`] | the section of message interceptors |
-//! | [`mqtt`] | the section of MQTT |
 //! | [`service_bus`] | the section of Service Bus |
-//! | [`stomp`] | the section of STOMP |
-//! | [`stream`] | the section of the stream protocol |
 //! | `auth_backends` | the sections of the authentication backends |
 //! | `oauth2` | the section of OAuth 2 |
 //! | [`sign_on`] | the section of single sign-on |
@@ -42,8 +38,6 @@
 //! | `permissions` | the permissions of a configured user |
 //! | `default_queue_type` | the value of that key |
 //! | `password_hashing` | the value of that key |
-//! | `network` | addresses and networks as values |
-//! | [`values`] | sizes, secrets and lists as values |
 //! | [`aliases`] | former names of keys |
 //! | [`erlang`] | parses Erlang terms |
 //! | [`files`] | reads files, also through a container's mounts |
@@ -53,7 +47,7 @@
 //! | `table` | TOML tables by dotted paths |
 //! | `error` | `ConfigError` |
 //!
-//! Start reading at [`load::merge_layers`].
+//! Start reading at [`load::merge_layers`]. The protocols' sections are in `leveret-settings`.
 //!
 //! This crate is internal. `leveret_server::config` re-exports its released items, so a new public
 //! member of one of those is `#[doc(hidden)]`. [`renamed`] has the released forms of the sections
@@ -63,7 +57,6 @@
 #![forbid(unsafe_code)]
 
 pub mod aliases;
-pub mod amqp10;
 mod auth_backends;
 pub mod changes;
 pub mod data_files;
@@ -80,8 +73,6 @@ pub mod interceptors;
 pub mod layout;
 pub mod load;
 mod model;
-pub mod mqtt;
-mod network;
 mod new_vhosts;
 mod oauth2;
 mod password_hashing;
@@ -97,8 +88,6 @@ pub mod service_bus;
 pub mod shovels;
 pub mod sign_on;
 mod spelling;
-pub mod stomp;
-pub mod stream;
 mod table;
 pub mod tls;
 mod tls_section;
@@ -106,7 +95,6 @@ mod toml_error;
 pub mod topology;
 mod traces;
 mod unsupported;
-pub mod values;
 pub mod vhost_defaults;
 mod web_section;
 pub mod websocket;
@@ -123,9 +111,10 @@ pub use auth_backends::{
 pub use default_queue_type::DefaultQueueType;
 pub use definitions_section::{Definitions, DefinitionsTls};
 pub use error::UNREADABLE_PASSPHRASE;
+pub use leveret_settings::network::Network;
+pub use leveret_settings::{amqp10, mqtt, stomp, stream, values};
 pub use load::{ConfigError, Flags};
 pub use model::*;
-pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{NamelessTokens, OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;

@@ -373,7 +373,8 @@ fn validate(config: &Config) -> Result<(), ConfigError> {
     }
     const MECHANISMS: [&str; 3] = ["PLAIN", "AMQPLAIN", "EXTERNAL"];
     let named = &config.amqp.auth_mechanisms;
-    let mut others = named.iter().filter(|name| *name != super::amqp10::ANONYMOUS).peekable();
+    let mut others =
+        named.iter().filter(|name| *name != leveret_settings::amqp10::ANONYMOUS).peekable();
     if !named.is_empty() && others.peek().is_none() {
         return unusable("amqp.auth_mechanisms", "AMQP 0-9-1 needs a mechanism besides ANONYMOUS");
     }

@@ -4,13 +4,10 @@
 //! each default from the `Default` implementation, so a comment states the meaning, the unit and
 //! the behaviour at the limit, and explains only defaults that are special.
 
-use crate::amqp10::Amqp10;
 use crate::auth_backends::{AuthCache, HttpAuth, LdapAuth, MetricsAuthentication};
 use crate::default_queue_type::DefaultQueueType;
 use crate::definitions_section::Definitions;
 use crate::interceptors::MessageInterceptors;
-use crate::mqtt::Mqtt;
-use crate::network::Network;
 use crate::new_vhosts::NewVhosts;
 use crate::oauth2::OAuth2;
 use crate::password_hashing::PasswordHashing;
@@ -18,13 +15,16 @@ use crate::permissions::Permissions;
 use crate::service_bus::ServiceBus;
 use crate::shovels::ShovelSettings;
 use crate::sign_on::WebOAuth;
-use crate::stomp::Stomp;
-use crate::stream::Stream;
 use crate::tls_section::{ListenerTls, SanLogin, Verify};
 use crate::traces::Traces;
-use crate::values::{ByteSize, MemoryWatermark, Secret};
 use crate::web_section::{WebListener, WebStomp};
-use crate::{network, values};
+use leveret_settings::amqp10::Amqp10;
+use leveret_settings::mqtt::Mqtt;
+use leveret_settings::network::Network;
+use leveret_settings::stomp::Stomp;
+use leveret_settings::stream::Stream;
+use leveret_settings::values::{ByteSize, MemoryWatermark, Secret};
+use leveret_settings::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

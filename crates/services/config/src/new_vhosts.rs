@@ -1,11 +1,11 @@
 //! The `[new_vhosts]` section.
 
 use super::permissions::Permissions;
-use super::values;
-use super::values::Secret;
 use leveret_model::ParameterValue;
 use leveret_model::auth::Pattern;
 use leveret_model::command::ApplyTo;
+use leveret_settings::values;
+use leveret_settings::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The `[auth.oauth2]` section.
 
-use super::values;
-use super::values::Secret;
+use leveret_settings::values;
+use leveret_settings::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

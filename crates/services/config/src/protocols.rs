@@ -6,7 +6,8 @@ use super::model::Config;
 use super::plugins::{self, SECTIONS};
 use super::table::{leaf, put};
 use super::tls::TlsService;
-use super::{mqtt, websocket};
+use super::websocket;
+use leveret_settings::InvalidKey;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
 
@@ -60,12 +61,14 @@ pub(super) fn close_listeners_without_certificate(config: &mut Config) -> Vec<St
 /// Validates the sections of the protocols other than AMQP 0-9-1, and returns their warnings.
 pub(super) fn validate(config: &Config) -> Result<Vec<String>, ConfigError> {
     let amqp_tls = TlsService::Amqp.settings(config);
-    mqtt::validate(&config.mqtt)?;
-    config.amqp10.validate()?;
+    let unusable =
+        |InvalidKey { key, reason }| ConfigError::Unusable { key, reason: reason.to_owned() };
+    config.mqtt.validate().map_err(unusable)?;
+    config.amqp10.validate().map_err(unusable)?;
     let auth = &config.auth;
     let warnings = config.service_bus.validate(&auth.default_user, &auth.loopback_users)?;
-    config.stomp.validate(&config.web_stomp.listener)?;
-    config.stream.validate()?;
+    config.stomp.validate(config.web_stomp.listener.is_open()).map_err(unusable)?;
+    config.stream.validate().map_err(unusable)?;
     for (key, addresses) in [
         ("mqtt.tls_listen", &config.mqtt.tls_listen),
         ("stomp.tls_listen", &config.stomp.tls_listen),

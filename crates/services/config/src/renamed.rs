@@ -6,9 +6,10 @@ use crate::{
     AuthCache, BackendTls, ByteSize, Cluster, DefaultQueueType, Events, HttpAuth, LdapBind,
     LdapQueries, LdapTls, Limits, ListenerTls, Log, Network, NewVhosts, OAuthProvider,
     PasswordHashing, Permissions, Prometheus, ResourceServer, Resources, SanLogin, Secret,
-    ShovelSettings, Tls, Traces, network, values,
+    ShovelSettings, Tls, Traces,
 };
 use leveret_model::QueueKind;
+use leveret_settings::{network, values};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

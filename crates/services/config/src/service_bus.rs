@@ -1,7 +1,7 @@
 //! The `[service_bus]` section.
 
 use super::error::ConfigError;
-use super::values::Secret;
+use leveret_settings::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

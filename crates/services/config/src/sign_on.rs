@@ -1,6 +1,6 @@
 //! The `[management.oauth]` section.
 
-use super::values::Secret;
+use leveret_settings::values::Secret;
 use leveret_text::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,11 @@
 //! The TLS section of each listener, such as `[amqp.tls]`.
 
-use super::values::{self, Secret};
+use leveret_settings::values::{self, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+
+pub use leveret_settings::SanType;
 
 /// The entry of `crl_sources` that stands for a certificate's CRL distribution points.
 pub const CRL_SOURCE_HTTP: &str = "http";
@@ -97,22 +99,6 @@ pub struct SanLogin {
     pub kind: Option<SanType>,
     /// Position among the certificate's names of that type, starting at 0.
     pub index: usize,
-}
-
-/// The type of a subject alternative name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum SanType {
-    /// A host name.
-    Dns,
-    /// An IP address.
-    Ip,
-    /// An email address.
-    Email,
-    /// A URI, such as a SPIFFE ID.
-    Uri,
-    /// A string with an object identifier, such as a Windows user principal name.
-    OtherName,
 }
 
 /// Whether client certificates are verified.

@@ -1,6 +1,6 @@
 //! The `[traces]` section.
 
-use super::values::Secret;
+use leveret_settings::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
 //! The `[web_amqp]`, `[web_mqtt]` and `[web_stomp]` sections: client protocols over WebSocket.
 
-use super::network::Network;
 use super::tls_section::ListenerTls;
-use super::values::ByteSize;
-use super::{network, values};
+use leveret_settings::network::Network;
+use leveret_settings::values::ByteSize;
+use leveret_settings::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -102,7 +102,10 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
     let text =
         "mqtt.ssl_cert_client_id_from = subject_alt_name\nmqtt.ssl_cert_login_san_type = uri";
     let read = mqtt(&format!("{listener}{text}")).unwrap();
-    assert_eq!(read.ssl_cert_client_id_from, crate::mqtt::ClientIdFrom::SubjectAlternativeName);
+    assert_eq!(
+        read.ssl_cert_client_id_from,
+        leveret_settings::mqtt::ClientIdFrom::SubjectAlternativeName
+    );
     assert_eq!(read.ssl_cert_login_san_type, crate::SanType::Uri);
     for (key, expected) in [
         ("mqtt.ssl_cert_client_id_from", "mqtt.conf:2: unknown variant `false`"),

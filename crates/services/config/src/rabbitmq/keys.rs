@@ -7,9 +7,9 @@ use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::websocket::{self, WebKeys};
 use super::{Translated, interceptors, mqtt, new_vhosts, sign_on, stomp, stream};
+use crate::environment::log_level;
 use crate::spelling::matches_pattern;
 use crate::table::{leaf, parse_variable, put};
-use crate::values::level;
 use crate::{schema, toml_error};
 use toml::{Table, Value};
 
@@ -392,7 +392,7 @@ impl Translator {
             // sort first.
             ["log", which, "level"] if *which == "console" || !self.console_level => {
                 self.console_level |= *which == "console";
-                self.set("log.level", level(value)?)
+                self.set("log.level", log_level(value)?)
             }
             _ => Ok(()),
         }

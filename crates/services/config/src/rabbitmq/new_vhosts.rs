@@ -1,7 +1,7 @@
 //! Translates `default_limits`, `default_policies` and `default_users` to `[new_vhosts]`.
 
 use crate::table::{parse_variable, put_at};
-use crate::values::ByteSize;
+use leveret_settings::values::ByteSize;
 use toml::{Table, Value};
 
 /// Translates one setting into `table`.

@@ -1,8 +1,8 @@
 //! Translates the `stream` keys of `rabbitmq.conf`.
 
 use super::keys::{address, assign, expect_none, is_unlimited, push};
-use crate::stream::FRAME_BYTES;
 use crate::table::put;
+use leveret_settings::stream::FRAME_BYTES;
 use toml::{Table, Value};
 
 /// The keys below `stream` that keep their name.

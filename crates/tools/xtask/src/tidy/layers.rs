@@ -35,6 +35,7 @@ const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const SERVICE_BUS: &str = "leveret-service-bus";
+const SETTINGS: &str = "leveret-settings";
 const STORE: &str = "leveret-store";
 const TEXT: &str = "leveret-text";
 const TLS: &str = "leveret-tls";
@@ -46,6 +47,7 @@ const LAYERS: &[Layer] = &[
     Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
     Layer { package: EXPRESSION, may_use: &[], reason: "a filter sees a message through a trait" },
     Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
+    Layer { package: SETTINGS, may_use: &[], reason: "the loader and the protocols share it" },
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
         package: MODEL,
@@ -94,7 +96,16 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, MODEL, AMQP10, AMQP10_RECORDS, CODEC, EXPRESSION, SERVICE_BUS],
+        may_use: &[
+            FRONTEND,
+            MODEL,
+            AMQP10,
+            AMQP10_RECORDS,
+            CODEC,
+            EXPRESSION,
+            SERVICE_BUS,
+            SETTINGS,
+        ],
         reason: "connections and channels see queues only through the frontend",
     },
     Layer {
@@ -114,7 +125,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CONFIG,
-        may_use: &[MODEL, TEXT],
+        may_use: &[MODEL, SETTINGS, TEXT],
         reason: "the other edges read their settings from it, so their checks are passed in",
     },
     Layer {

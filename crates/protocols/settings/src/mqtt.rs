@@ -1,8 +1,8 @@
 //! The `[mqtt]` section.
 
-use super::error::ConfigError;
+use super::InvalidKey;
+use super::SanType;
 use super::network::Network;
-use super::tls_section::SanType;
 use super::values::{ByteSize, Secret};
 use super::{network, values};
 use schemars::JsonSchema;
@@ -152,25 +152,40 @@ impl Default for Mqtt {
     }
 }
 
-/// Validates the section, apart from the TLS settings that it shares with AMQP.
-pub(super) fn validate(mqtt: &Mqtt) -> Result<(), ConfigError> {
-    let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
-    let (sizes, proxies) = ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
-    for (is_valid, key, reason) in [
-        ((1..=255).contains(&mqtt.exchange.len()), "mqtt.exchange", "expected an exchange name"),
-        (mqtt.prefetch > 0, "mqtt.prefetch", "expected 1 to 65535"),
-        (mqtt.login_timeout > 0, "mqtt.login_timeout", "expected at least 1 ms"),
-        (
-            is_size(mqtt.max_packet_size_unauthenticated),
-            "mqtt.max_packet_size_unauthenticated",
-            sizes,
-        ),
-        (is_size(mqtt.max_packet_size_authenticated), "mqtt.max_packet_size_authenticated", sizes),
-        (mqtt.trusted_proxies.is_empty() || mqtt.proxy_protocol, "mqtt.trusted_proxies", proxies),
-    ] {
-        if !is_valid {
-            return Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+impl Mqtt {
+    /// Validates the section, apart from the TLS settings that it shares with AMQP.
+    pub fn validate(&self) -> Result<(), InvalidKey> {
+        let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
+        let (sizes, proxies) =
+            ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
+        for (is_valid, key, reason) in [
+            (
+                (1..=255).contains(&self.exchange.len()),
+                "mqtt.exchange",
+                "expected an exchange name",
+            ),
+            (self.prefetch > 0, "mqtt.prefetch", "expected 1 to 65535"),
+            (self.login_timeout > 0, "mqtt.login_timeout", "expected at least 1 ms"),
+            (
+                is_size(self.max_packet_size_unauthenticated),
+                "mqtt.max_packet_size_unauthenticated",
+                sizes,
+            ),
+            (
+                is_size(self.max_packet_size_authenticated),
+                "mqtt.max_packet_size_authenticated",
+                sizes,
+            ),
+            (
+                self.trusted_proxies.is_empty() || self.proxy_protocol,
+                "mqtt.trusted_proxies",
+                proxies,
+            ),
+        ] {
+            if !is_valid {
+                return Err(InvalidKey { key, reason });
+            }
         }
+        Ok(())
     }
-    Ok(())
 }

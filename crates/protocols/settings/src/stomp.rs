@@ -1,9 +1,8 @@
 //! The `[stomp]` section.
 
-use super::error::ConfigError;
+use super::InvalidKey;
 use super::network::Network;
 use super::values::{ByteSize, Secret};
-use super::web_section::WebListener;
 use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -85,13 +84,12 @@ impl Default for Stomp {
 }
 
 impl Stomp {
-    /// Validates the section, unless STOMP listens neither here nor in `web`.
-    pub(super) fn validate(&self, web: &WebListener) -> Result<(), ConfigError> {
-        if self.listen.is_empty() && self.tls_listen.is_empty() && !web.is_open() {
+    /// Validates the section, unless STOMP listens neither here nor on a WebSocket.
+    pub fn validate(&self, is_on_websocket: bool) -> Result<(), InvalidKey> {
+        if self.listen.is_empty() && self.tls_listen.is_empty() && !is_on_websocket {
             return Ok(());
         }
-        let unusable =
-            |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+        let unusable = |key, reason| Err(InvalidKey { key, reason });
         if !self.trusted_proxies.is_empty() && !self.proxy_protocol {
             return unusable("stomp.trusted_proxies", "requires stomp.proxy_protocol = true");
         }

@@ -216,9 +216,8 @@ impl fmt::Debug for Secret {
 }
 
 /// Deserialises a list of strings that may also be written as a single string.
-pub(super) fn one_or_many<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<String>, D::Error> {
+#[doc(hidden)]
+pub fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "a string or a list of strings")]
     enum OneOrMany {
@@ -229,22 +228,5 @@ pub(super) fn one_or_many<'de, D: Deserializer<'de>>(
         OneOrMany::One(text) if text.is_empty() => Vec::new(),
         OneOrMany::One(text) => vec![text],
         OneOrMany::Many(texts) => texts,
-    })
-}
-
-/// Converts a RabbitMQ log level to leveret's.
-pub(crate) fn level(value: &str) -> Result<&'static str, String> {
-    Ok(match value {
-        // A range of levels becomes its most verbose one.
-        "debug" | "=debug" | "!=info" | "<=notice" | "<warning" => "debug",
-        "info" | "notice" => "info",
-        "warning" | "warn" => "warn",
-        "error" | "critical" | "alert" | "emergency" => "error",
-        "none" => "off",
-        _ => {
-            return Err(format!(
-                "{value} is not a level: expected debug, info, warning, error or none"
-            ));
-        }
     })
 }

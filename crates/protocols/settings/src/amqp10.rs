@@ -1,6 +1,6 @@
 //! The `[amqp10]` section.
 
-use super::error::ConfigError;
+use super::InvalidKey;
 use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ impl Default for Amqp10 {
 }
 
 impl Amqp10 {
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> Result<(), InvalidKey> {
         let key = if self.session_max_per_connection == 0 {
             "amqp10.session_max_per_connection"
         } else if self.link_max_per_session == 0 {
@@ -49,6 +49,6 @@ impl Amqp10 {
         } else {
             return Ok(());
         };
-        Err(ConfigError::Unusable { key, reason: "must be at least 1".to_owned() })
+        Err(InvalidKey { key, reason: "must be at least 1" })
     }
 }

@@ -1,6 +1,6 @@
 //! The `[stream]` section.
 
-use super::error::ConfigError;
+use super::InvalidKey;
 use super::network::Network;
 use super::values::ByteSize;
 use super::{network, values};
@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The range of the frame sizes, besides 0. The upper end fits the largest message.
-pub(super) const FRAME_BYTES: std::ops::RangeInclusive<u64> = 64..=513 * 1024 * 1024;
+pub const FRAME_BYTES: std::ops::RangeInclusive<u64> = 64..=513 * 1024 * 1024;
 
 /// The longest host name, in bytes.
 const HOST_BYTES_MAX: usize = 255;
@@ -85,9 +85,8 @@ impl Default for Stream {
 
 impl Stream {
     /// Validates the keys that are in use.
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        let unusable =
-            |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+    pub fn validate(&self) -> Result<(), InvalidKey> {
+        let unusable = |key, reason| Err(InvalidKey { key, reason });
         if self.listen.is_empty() && self.tls_listen.is_empty() {
             return Ok(());
         }
