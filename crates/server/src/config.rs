@@ -23,7 +23,7 @@ pub use leveret_config::{
 };
 pub(crate) use leveret_config::{
     aliases, amqp10, changes, data_files, data_location, definitions, files, formation, mqtt,
-    reference, stomp, tls, topology, vhost_defaults, websocket,
+    reference, tls, topology, vhost_defaults, websocket,
 };
 
 // `leveret-config` does not depend on the cluster, so it repeats these limits.

@@ -555,7 +555,7 @@ impl Container for Connection {
     }
 
     fn sessions(&self) -> Vec<SessionView> {
-        let handle_max = self.shared.settings.links_max - 1;
+        let handle_max = self.shared.settings.section.link_max_per_session - 1;
         self.control.sessions.iter().map(|session| session.info(handle_max)).collect()
     }
 }

@@ -93,7 +93,7 @@ impl Amqp10Session {
         frame: &[u8],
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let (handle, links_max) = (attach.handle, cx.shared.settings.links_max);
+        let (handle, links_max) = (attach.handle, cx.shared.settings.section.link_max_per_session);
         if handle >= links_max {
             let text =
                 format!("handle {handle} exceeds the limit of {links_max} links per session");

@@ -212,7 +212,7 @@ impl Sessions {
     }
 
     fn insert<B>(&mut self, session: Box<Amqp10Session>, cx: &mut Context<'_, B>) {
-        session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
+        session.channel.put_begin(cx.shared.settings.section.link_max_per_session - 1, cx.out);
         self.marked.insert(session.channel.number);
         self.by_channel.insert(session.channel.number, session);
     }

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use leveret_frontend::connection::LoginCredentials;
 use leveret_service_bus::SasKeys;
+use leveret_settings::amqp10::Amqp10;
 
-/// The settings of one connection.
+/// The settings of one connection: the section `[amqp10]`, and values from other sections.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    pub section: Arc<Amqp10>,
     /// The name of this node.
     pub node_name: String,
     /// The vhost of a client that names none.
@@ -17,12 +19,6 @@ pub struct Settings {
     /// Whether SASL `EXTERNAL` is offered, if the listener has it. Qpid Proton prefers it even to a
     /// password that it was given.
     pub offers_external: bool,
-    /// The most sessions of the connection; at least 1.
-    pub sessions_max: u16,
-    /// The most links of a session; at least 1.
-    pub links_max: u32,
-    /// Whether the addresses of RabbitMQ 3.x are accepted.
-    pub permits_address_v1: bool,
     /// The keys of Service Bus clients, if that dialect is on.
     pub service_bus: Option<Arc<SasKeys>>,
 }
@@ -31,13 +27,11 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            section: Arc::default(),
             node_name: String::new(),
             default_vhost: "/".into(),
             anonymous_login: None,
             offers_external: false,
-            sessions_max: 1024,
-            links_max: 256,
-            permits_address_v1: false,
             service_bus: None,
         }
     }

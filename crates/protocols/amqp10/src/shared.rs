@@ -140,7 +140,7 @@ impl Shared {
     /// Returns the most sessions. Their channels are below this number.
     pub(crate) fn sessions_max(&self) -> u16 {
         let channel_max = Some(self.config.channel_max).filter(|n| *n > 0);
-        self.settings.sessions_max.min(channel_max.unwrap_or(u16::MAX))
+        self.settings.section.session_max_per_connection.min(channel_max.unwrap_or(u16::MAX))
     }
 
     /// Returns the key of a new session or link. The frontend numbers channels from 1.

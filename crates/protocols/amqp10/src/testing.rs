@@ -10,6 +10,7 @@ use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
 use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
+use leveret_settings::amqp10::Amqp10;
 
 use crate::{Connection, Settings, Transport};
 
@@ -146,7 +147,8 @@ impl World {
 /// An invariant is violated: the output does not parse, or a message stays unacknowledged.
 pub fn fuzz_connection(data: &[u8]) {
     let [choice, input @ ..] = data else { return };
-    let mut world = World::local(Settings { permits_address_v1: true, ..Settings::default() });
+    let section = Amqp10 { permit_address_v1: true, ..Amqp10::default() }.into();
+    let mut world = World::local(Settings { section, ..Settings::default() });
     if choice & 3 != 0 {
         world.open(&Open { max_frame_size: 512, ..Open::default() });
     }

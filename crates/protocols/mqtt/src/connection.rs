@@ -40,12 +40,12 @@ use self::framer::{Cut, Framer, WholePacket};
 use self::session::WillFate;
 pub(crate) use self::subscribe::subscription_of;
 use self::turn::{Flow, Turn};
+use crate::Settings;
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_disconnect;
 use crate::codec::{self, Version};
 use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
-use crate::settings::Settings;
 use crate::topic::CLIENT_ID_BYTES_MAX;
 
 /// The server side of an MQTT connection. It refuses its client unless it is
@@ -125,12 +125,13 @@ impl Connection {
                 self.core.alarm.on_publish();
                 break;
             }
-            let Settings {
-                max_packet_size_unauthenticated: before,
-                max_packet_size_authenticated: after,
-                ..
-            } = self.hub.settings;
-            let packet = match framer.cut(&input[*used..], if is_new { before } else { after })? {
+            let settings = &self.hub.settings;
+            let size_max = if is_new {
+                settings.max_packet_size_unauthenticated
+            } else {
+                settings.max_packet_size_authenticated
+            };
+            let packet = match framer.cut(&input[*used..], size_max.0 as usize)? {
                 Cut::Packet(packet) => packet,
                 Cut::Incomplete(len) => {
                     *used += len;
@@ -232,7 +233,7 @@ impl Connection {
 
     /// Returns when a client that has sent no CONNECT is closed.
     fn login_deadline(&self) -> Timestamp {
-        self.core.connected_at().plus(self.hub.settings.login_timeout_ms)
+        self.core.connected_at().plus(self.hub.settings.login_timeout)
     }
 
     fn tick_running<B: Broker>(&mut self, broker: &mut B, out: &mut Output) -> Result<(), Fault> {

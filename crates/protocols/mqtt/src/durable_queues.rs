@@ -10,9 +10,10 @@ use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::topology::queue_changes::{ArgumentPatch, Requester, refusal};
 use leveret_model::view::changes::removes_sooner;
 use leveret_model::{BrokerError, QueueKind, QueueMeta, Table, Timestamp, Topology};
+use leveret_settings::mqtt::DurableQueueType;
 
+use crate::Settings;
 use crate::hub::Hub;
-use crate::settings::Settings;
 use crate::store::entry::SessionRecord;
 use crate::topic;
 
@@ -28,11 +29,12 @@ pub(crate) struct QueueTerms {
 
 impl QueueTerms {
     pub(crate) fn new(settings: &Settings, is_clustered: bool) -> Self {
-        let usual = if is_clustered { QueueKind::Quorum } else { QueueKind::Classic };
-        Self {
-            kind: settings.durable_queue_type.unwrap_or(usual),
-            expires_ms: expires_ms(settings),
-        }
+        let kind = match settings.durable_queue_type {
+            DurableQueueType::Quorum => QueueKind::Quorum,
+            DurableQueueType::Auto if is_clustered => QueueKind::Quorum,
+            DurableQueueType::Auto | DurableQueueType::Classic => QueueKind::Classic,
+        };
+        Self { kind, expires_ms: expires_ms(settings) }
     }
 
     pub(crate) fn arguments(self) -> Table {
@@ -106,7 +108,7 @@ impl Hub {
     /// Returns whether the settings ask for quorum queues even on a standalone broker.
     #[must_use]
     pub fn always_converts(&self) -> bool {
-        self.settings.durable_queue_type == Some(QueueKind::Quorum)
+        self.settings.durable_queue_type == DurableQueueType::Quorum
     }
 
     /// Returns whether the workers of a cluster at feature level 3 have yet to make a queue a
@@ -130,7 +132,8 @@ impl Hub {
 }
 
 fn expires_ms(settings: &Settings) -> Option<u64> {
-    Some(u64::from(settings.max_session_expiry_s.max(1)) * 1000).filter(|ms| *ms <= TTL_MS_MAX)
+    Some(u64::from(settings.max_session_expiry_interval_seconds.max(1)) * 1000)
+        .filter(|ms| *ms <= TTL_MS_MAX)
 }
 
 /// Returns whether a queue is that of a persistent session or of a shared subscription.

@@ -9,9 +9,10 @@ use leveret_model::Topology;
 use leveret_model::names::MQTT_STORE;
 use parking_lot::Mutex;
 
-use crate::settings::Settings;
+use crate::Settings;
 use crate::store::Store;
 use crate::store::entry::Owner;
+use crate::store::payload::RetainedStorage;
 
 /// A store's lock is taken after the topology's, and the node is never called under it.
 pub(crate) type SharedStore = Arc<Mutex<Store>>;
@@ -19,6 +20,7 @@ pub(crate) type SharedStore = Arc<Mutex<Store>>;
 /// The settings and the stores of one node.
 pub struct Hub {
     pub(crate) settings: Settings,
+    storage: RetainedStorage,
     pub(crate) token: u64,
     pub(crate) bell: Arc<Bell>,
     stores: Mutex<BTreeMap<Arc<str>, SharedStore>>,
@@ -30,8 +32,20 @@ impl Hub {
     /// Creates the state of a process. `token` is random, and tells it from all other processes.
     #[must_use]
     pub fn new(settings: Settings, token: u64) -> Arc<Self> {
-        let (bell, stores) = Default::default();
-        Arc::new(Self { settings, token, bell, stores, is_at_level_3: OnceLock::new() })
+        Self::with_storage(settings, RetainedStorage::default(), token)
+    }
+
+    /// Like [`Self::new`], with a memory limit and a disk for retained messages.
+    #[must_use]
+    pub fn with_storage(settings: Settings, storage: RetainedStorage, token: u64) -> Arc<Self> {
+        Arc::new(Self {
+            settings,
+            storage,
+            token,
+            bell: Arc::default(),
+            stores: Mutex::default(),
+            is_at_level_3: OnceLock::new(),
+        })
     }
 
     /// Lets the stores use the formats of feature level 3 while `is_reached` says so.
@@ -54,8 +68,8 @@ impl Hub {
     pub(crate) fn store(&self, vhost: &Arc<str>, topology: &Topology) -> SharedStore {
         let new = || {
             let mut store = Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
-            store.index.expiry_s_max = Some(self.settings.max_session_expiry_s);
-            store.disk.clone_from(&self.settings.payload_disk);
+            store.index.expiry_s_max = Some(self.settings.max_session_expiry_interval_seconds);
+            store.storage.clone_from(&self.storage);
             Arc::new(Mutex::new(store))
         };
         let stream = topology.queue(vhost, MQTT_STORE).map(|queue| queue.id);

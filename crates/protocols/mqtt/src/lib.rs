@@ -35,7 +35,6 @@ mod hub;
 pub mod inspect;
 mod limits;
 mod message;
-mod settings;
 mod store;
 mod store_worker;
 #[cfg(any(test, feature = "testing"))]
@@ -46,7 +45,7 @@ mod topic;
 
 pub use connection::Connection;
 pub use hub::Hub;
+pub use leveret_settings::mqtt::Mqtt as Settings;
 pub use message::CLIENT_ID as CLIENT_ID_HEADER;
-pub use settings::Settings;
-pub use store::payload::{DiskPayload, PayloadDisk};
+pub use store::payload::{DiskPayload, PayloadDisk, RetainedStorage};
 pub use store_worker::StoreWorker;

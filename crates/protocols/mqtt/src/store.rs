@@ -23,14 +23,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use leveret_model::{QueueId, Timestamp};
+use leveret_settings::or_unlimited;
 
 use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;
 use self::journal::{Journal, Ticket};
-use self::payload::{Payload, PayloadDisk};
+use self::payload::{Payload, RetainedStorage};
 use self::presence::Presences;
 use self::replay::Replay;
 use self::search_turns::SearchTurns;
+use crate::Settings;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
@@ -39,7 +41,6 @@ use crate::limits::{
     TOMBSTONE_BYTES_MAX, TOMBSTONE_MS,
 };
 use crate::message::inbound::expiry_ms;
-use crate::settings::Settings;
 
 /// The distance of a new stamp from the one that it replaces. The stamps after that one lie within.
 const NEW_STAMP_STEP: u64 = 256;
@@ -66,7 +67,7 @@ pub(crate) struct Store {
     n_discards: u64,
     /// The replays that cannot be replicated yet, by client id.
     local_replays: BTreeMap<Arc<str>, Replay>,
-    pub(crate) disk: Option<Arc<dyn PayloadDisk>>,
+    pub(crate) storage: RetainedStorage,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -107,7 +108,7 @@ impl Store {
             is_retired,
             n_discards: 0,
             local_replays: BTreeMap::new(),
-            disk: None,
+            storage: RetainedStorage::default(),
             index,
             journal,
             presences,
@@ -223,13 +224,13 @@ impl Store {
         let freed = replaced.map_or(0, |(_, value)| value.bytes(message.topic));
         let added = entry::retained_bytes(message);
         if !message.payload.is_empty() && added > freed {
-            if freed == 0 && usage.n >= settings.max_retained_messages {
+            if freed == 0 && usage.n >= or_unlimited(settings.max_retained_messages) {
                 return Err(Fault::limit("mqtt.max_retained_messages"));
             }
-            if usage.bytes + added - freed > settings.max_retained_bytes {
+            if usage.bytes + added - freed > or_unlimited(settings.max_retained_bytes.0) {
                 return Err(Fault::limit("mqtt.max_retained_bytes"));
             }
-            if usage.memory >= settings.max_retained_memory {
+            if usage.memory >= or_unlimited(self.storage.memory_max) {
                 let text = "the vhost's retained messages have filled their share of the memory";
                 return Err(Fault::new(Reason::QUOTA_EXCEEDED, text));
             }
@@ -396,7 +397,7 @@ impl Store {
         if let Some(old) = &slot.value {
             self.index.remove(kind, &key, old);
         }
-        if let Some(disk) = &self.disk
+        if let Some(disk) = &self.storage.disk
             && let Some(Value::Retained(message)) = value.as_mut().and_then(Arc::get_mut)
             && belongs_on_disk(&message.payload, &self.index)
             && let Some(written) = Arc::clone(disk).write(&message.payload.read())

@@ -7,6 +7,7 @@ use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket};
 use leveret_frontend::{ConnectionSettings, Peer};
 use leveret_model::{ConnectionId, Timestamp};
+use leveret_settings::values::ByteSize;
 
 use crate::codec::{self, encode};
 use crate::{Connection, Hub, Settings, StoreWorker};
@@ -29,28 +30,17 @@ struct Client {
     socket: Socket,
 }
 
-/// Returns settings like the defaults.
+/// Returns the defaults, with lower limits.
 #[must_use]
 pub fn settings() -> Settings {
     Settings {
-        vhost: "/".into(),
-        exchange: "amq.topic".into(),
-        anonymous: Some(("guest".into(), "guest".into())),
-        disconnect_on_unauthorized: true,
-        login_timeout_ms: 10_000,
         prefetch: 16,
-        copy_per_subscription_prefixes: vec!["nodered".to_owned()],
-        topic_alias_maximum: 16,
-        max_session_expiry_s: 86_400,
-        max_packet_size_unauthenticated: 1 << 16,
-        max_packet_size_authenticated: 1 << 20,
-        max_qos0_backlog: 100_000,
+        max_packet_size_authenticated: ByteSize(1 << 20),
         max_sessions: 1000,
-        max_session_bytes: 1 << 20,
+        max_session_bytes: ByteSize(1 << 20),
         max_subscriptions: 1000,
         max_retained_messages: 10_000,
-        max_retained_bytes: 1 << 24,
-        max_retained_memory: 1 << 24,
+        max_retained_bytes: ByteSize(1 << 24),
         ..Settings::default()
     }
 }

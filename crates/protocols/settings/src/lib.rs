@@ -42,3 +42,10 @@ pub enum SanType {
     /// A string with an object identifier, such as a Windows user principal name.
     OtherName,
 }
+
+/// Returns the bound of a key for which 0 means unlimited.
+#[inline]
+#[must_use]
+pub fn or_unlimited(limit: u64) -> u64 {
+    if limit == 0 { u64::MAX } else { limit }
+}

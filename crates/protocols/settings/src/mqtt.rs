@@ -7,6 +7,7 @@ use super::values::{ByteSize, Secret};
 use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The largest packet that MQTT can express.
 const PACKET_BYTES_MAX: u64 = 268_435_460;
@@ -32,9 +33,9 @@ pub struct Mqtt {
     /// Maximum number of connections to these listeners; further ones are closed. 0 is unlimited.
     pub max_connections: u32,
     /// Vhost of the clients whose user name, certificate and port select none.
-    pub vhost: String,
+    pub vhost: Arc<str>,
     /// Topic exchange through which all MQTT messages pass.
-    pub exchange: String,
+    pub exchange: Arc<str>,
     /// Whether a client without credentials logs in as `mqtt.anonymous_user`.
     pub allow_anonymous: bool,
     /// User of the clients without credentials; `auth.loopback_users` applies. If it is empty, they
@@ -122,8 +123,8 @@ impl Default for Mqtt {
             proxy_protocol: false,
             trusted_proxies: Vec::new(),
             max_connections: 0,
-            vhost: "/".to_owned(),
-            exchange: "amq.topic".to_owned(),
+            vhost: "/".into(),
+            exchange: "amq.topic".into(),
             allow_anonymous: true,
             anonymous_user: "guest".to_owned(),
             anonymous_pass: Secret("guest".to_owned()),

@@ -6,6 +6,7 @@ use super::values::{ByteSize, Secret};
 use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The range of both frame sizes. The upper end fits the largest message with its headers.
 const FRAME_BYTES: std::ops::RangeInclusive<u64> = 64..=513 * 1024 * 1024;
@@ -31,7 +32,7 @@ pub struct Stomp {
     /// Maximum number of connections to these addresses; further ones are closed. 0 is unlimited.
     pub max_connections: u32,
     /// Virtual host of a client whose `host` header is absent or is a host name.
-    pub default_vhost: String,
+    pub default_vhost: Arc<str>,
     /// User of a client that gives no login. `auth.loopback_users` applies to it. An empty name
     /// refuses such clients.
     pub default_user: String,
@@ -67,7 +68,7 @@ impl Default for Stomp {
             proxy_protocol: false,
             trusted_proxies: Vec::new(),
             max_connections: 0,
-            default_vhost: "/".to_owned(),
+            default_vhost: "/".into(),
             default_user: "guest".to_owned(),
             default_pass: Secret("guest".to_owned()),
             default_topic_exchange: "amq.topic".to_owned(),

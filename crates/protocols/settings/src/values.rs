@@ -11,6 +11,15 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
+impl ByteSize {
+    /// Returns the size for a field of 32 bits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn saturating_u32(self) -> u32 {
+        u32::try_from(self.0).unwrap_or(u32::MAX)
+    }
+}
+
 /// The units and their sizes in bytes. A bare `k`, `M` or `G` is a power of 1000.
 // rabbitmq: information units of rabbitmq.conf
 const UNITS: [(&str, u64); 22] = [

@@ -18,14 +18,15 @@ use leveret_frontend::{
 };
 use leveret_model::{Delivery, Timestamp};
 
+use crate::Settings;
 use crate::context::Context;
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Splitter, Version, padding_len};
-use crate::handshake::{self, Heartbeats, Terms, negotiate_version};
+use crate::handshake::{self, Heartbeats, Terms, Transport, negotiate_version};
 use crate::limits::CLOSE_WAIT_MS;
 use crate::responses::Response;
 use crate::session::{CHANNEL, StompSession};
-use crate::settings::{Settings, Transport};
+use crate::usage::TransactionUsage;
 use crate::writer::{FrameWriter, HEARTBEAT, put_error};
 
 #[derive(Debug)]
@@ -62,8 +63,14 @@ pub struct Stomp {
 
 impl Stomp {
     /// Sets the listener's settings, before any input.
-    pub fn configure(&mut self, settings: Arc<Settings>, transport: Transport) {
+    pub fn configure(
+        &mut self,
+        settings: Arc<Settings>,
+        usage: Arc<TransactionUsage>,
+        transport: Transport,
+    ) {
         self.terms.settings = settings;
+        self.terms.transaction_usage = usage;
         self.terms.is_web = !matches!(transport, Transport::Tcp);
         self.transport = transport;
     }
@@ -92,9 +99,9 @@ impl Stomp {
         *rest = &rest[padding_len(rest)..];
         let (is_open, settings) = (matches!(self.phase, Phase::Running), &self.terms.settings);
         let (version, bytes_max) = if is_open {
-            (Some(self.terms.version), settings.frame_bytes_max)
+            (Some(self.terms.version), settings.max_frame_size.0 as usize)
         } else {
-            (None, settings.initial_frame_bytes_max)
+            (None, settings.max_frame_size_unauthenticated.0 as usize)
         };
         // A small frame that began before an alarm is read on. If its client has stalled, its
         // memory could otherwise keep the alarm on for good.
@@ -109,7 +116,7 @@ impl Stomp {
             return Ok(Some(Halt::NeedsInput));
         };
         if !is_open && !matches!(frame.command, b"CONNECT" | b"STOMP") {
-            if !settings.connects_implicitly {
+            if !settings.implicit_connect {
                 return Err(Fault::fatal("Illegal command", "You must log in using CONNECT first"));
             }
             return self.log_in(None, turn).map(|()| None);
@@ -188,7 +195,7 @@ impl Stomp {
         }
         // spec: CONNECTED has no escapes, like a frame of STOMP 1.0
         let mut frame = FrameWriter::new("CONNECTED", Version::V1_0, turn.out);
-        if !self.terms.settings.hides_server {
+        if !self.terms.settings.hide_server_info {
             frame.name("server").text("RabbitMQ/").text(&self.config.product_version);
         }
         let Heartbeats { send_s, receive_s } = self.terms.heartbeats;
@@ -238,6 +245,7 @@ impl Wire for Stomp {
             config,
             terms: Terms {
                 settings: Arc::clone(&DEFAULTS),
+                transaction_usage: Arc::default(),
                 is_web: false,
                 version: Version::V1_0,
                 heartbeats: Heartbeats::default(),
@@ -376,7 +384,7 @@ impl Wire for Stomp {
     fn deadline(&self, shell: &ShellState) -> Option<Timestamp> {
         match self.phase {
             Phase::AwaitingConnect => {
-                Some(shell.core.connected_at().plus(self.terms.settings.login_timeout_ms))
+                Some(shell.core.connected_at().plus(self.terms.settings.login_timeout))
             }
             // A backend has its own timeout.
             Phase::LoggingIn(_) | Phase::Opening | Phase::Closed => None,
@@ -426,7 +434,7 @@ impl Wire for Stomp {
         }
         ConnectionInfo {
             channel_max: 1,
-            frame_max: u32::try_from(self.terms.settings.frame_bytes_max).unwrap_or(u32::MAX),
+            frame_max: u32::try_from(self.terms.settings.max_frame_size.0).unwrap_or(u32::MAX),
             channels: usize::from(self.session.is_open()),
             ..shell.core.info(&shell.client, self.state(), client_properties)
         }

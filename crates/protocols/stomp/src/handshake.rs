@@ -7,15 +7,29 @@ use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
 use leveret_frontend::{ErrorReply, Peer};
 use leveret_model::{BrokerError, Topology};
 
+use crate::Settings;
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Version, parse_number};
 use crate::limits::MISSED_HEARTBEATS_MAX;
-use crate::settings::{Settings, Transport};
+use crate::usage::TransactionUsage;
+
+/// The way in which a client is connected.
+#[derive(Clone, Debug)]
+pub enum Transport {
+    /// TCP, with or without TLS.
+    Tcp,
+    /// WebSocket, with or without TLS.
+    WebSocket,
+    /// WebSocket, with the credentials of its upgrade request, if any. CONNECT's are ignored.
+    WebSocketWithHttpAuth(Option<LoginCredentials>),
+}
 
 /// The terms on which a connection runs.
 #[derive(Debug)]
 pub(crate) struct Terms {
     pub(crate) settings: Arc<Settings>,
+    /// The bytes in the open transactions of all connections.
+    pub(crate) transaction_usage: Arc<TransactionUsage>,
     pub(crate) is_web: bool,
     pub(crate) version: Version,
     pub(crate) heartbeats: Heartbeats,
@@ -78,19 +92,21 @@ pub(crate) fn credentials(
         Transport::Tcp | Transport::WebSocket => connect,
     };
     let login = connect.map_or(Ok(None), |frame| frame.text("login"))?;
-    let certificate =
-        if settings.logs_in_by_certificate { peer.certificate_name.as_ref() } else { None };
+    let certificate = if settings.ssl_cert_login { peer.certificate_name.as_ref() } else { None };
     if let (None, Some(name)) = (&login, certificate) {
         return Ok(LoginCredentials::verified(name));
     }
-    let default = settings.default_login.as_ref();
-    let Some(user) = login.as_deref().or_else(|| default.map(LoginCredentials::user)) else {
+    let has_default = !settings.default_user.is_empty();
+    if login.is_none() && !has_default {
         let reason = "no login, and stomp.default_user is unset".to_owned();
         return Err(refusal(LoginFailure::Credentials { user: String::new(), reason }, ""));
-    };
-    Ok(match (connect.and_then(|frame| frame.get("passcode")), default) {
-        (None, Some(default)) if default.user() == user => default.clone(),
-        (passcode, _) => LoginCredentials::new(user, &passcode.unwrap_or_default()),
+    }
+    let user = login.as_deref().unwrap_or(&settings.default_user);
+    Ok(match connect.and_then(|frame| frame.get("passcode")) {
+        None if has_default && user == settings.default_user => {
+            LoginCredentials::new(user, settings.default_pass.0.as_bytes())
+        }
+        passcode => LoginCredentials::new(user, &passcode.unwrap_or_default()),
     })
 }
 

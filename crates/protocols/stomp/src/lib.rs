@@ -29,7 +29,6 @@ mod limits;
 mod message;
 mod responses;
 mod session;
-mod settings;
 mod subscriptions;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -40,7 +39,8 @@ mod usage;
 mod writer;
 
 pub use connection::{Connection, Stomp};
-pub use settings::{Settings, Transport};
+pub use handshake::Transport;
+pub use leveret_settings::stomp::Stomp as Settings;
 pub use usage::TransactionUsage;
 pub use writer::frame_len;
 

@@ -191,7 +191,7 @@ impl StompSession {
             (b"UNSUBSCRIBE", _) => self.plan_unsubscribe(frame),
             (b"BEGIN", _) => {
                 let object = ObjectCharge::for_transaction(cx.client, cx.broker);
-                self.transactions.begin(frame, &cx.client.vhost, object, &cx.terms.settings)
+                self.transactions.begin(frame, &cx.client.vhost, object, cx.terms)
             }
             (b"COMMIT", _) => self.plan_commit(frame),
             (b"ABORT", _) => self.transactions.take(frame).map(drop),
@@ -427,7 +427,7 @@ impl StompSession {
         check_body_size(frame.body.len() as u64, cx.config.max_message_size)?;
         let properties = self.encoder.encode(frame, reply_queue.as_deref())?;
         self.address.clear();
-        for name in destination.address(&cx.terms.settings.topic_exchange) {
+        for name in destination.address(&cx.terms.settings.default_topic_exchange) {
             self.address.push(name.len() as u8);
             self.address.extend_from_slice(name.as_bytes());
         }
@@ -533,7 +533,7 @@ impl StompSession {
         let (ack, arguments) = (AckMode::of(frame)?, declare::consumer_arguments(frame)?);
         let prefetch = frame.number::<u64>("prefetch-count")?;
         let prefetch = prefetch.map(|count| u16::try_from(count).unwrap_or(u16::MAX));
-        let [exchange, key] = destination.address(&cx.terms.settings.topic_exchange);
+        let [exchange, key] = destination.address(&cx.terms.settings.default_topic_exchange);
         let (queue, declare) = match &destination {
             Destination::Queue(name) => {
                 (name.to_string(), Some(declare::shared_queue(name, frame)?))

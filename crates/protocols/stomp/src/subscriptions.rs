@@ -131,7 +131,7 @@ impl Subscriptions {
         let (consumer, tag) = parsed.ok_or_else(invalid)?;
         let how = if frame.command == b"ACK" {
             Settlement::Ack
-        } else if frame.flag("requeue").unwrap_or(terms.settings.nack_requeues) {
+        } else if frame.flag("requeue").unwrap_or(terms.settings.default_nack_requeue) {
             Settlement::Requeue
         } else {
             Settlement::Reject
@@ -247,7 +247,7 @@ impl<'b> DeliverySink<'b> for MessageSink<'_> {
             frame.name("subscription").text(id);
         }
         let address = [record.exchange(), record.routing_key()];
-        destination::put(frame.name("destination"), address, &settings.topic_exchange);
+        destination::put(frame.name("destination"), address, &settings.default_topic_exchange);
         let has_ack = self.ack != AckMode::Auto && *version == Version::V1_2;
         for name in ["message-id"].into_iter().chain(has_ack.then_some("ack")) {
             let rest = format_args!("{SEPARATOR}{session}{SEPARATOR}{tag}");

@@ -40,7 +40,7 @@ impl World {
         let node = FakeNode::new(Timestamp(1_700_000_000_000));
         let mut connection =
             Connection::new(ID, Arc::new(ConnectionSettings::default()), peer, node.now);
-        connection.wire.configure(Arc::new(settings), Transport::Tcp);
+        connection.wire.configure(Arc::new(settings), Arc::default(), Transport::Tcp);
         Self { node, connection, holds_events: false, socket: Socket::default() }
     }
 

@@ -1,17 +1,24 @@
 //! Conversations with a connection on a fake node.
 
+use std::sync::Arc;
+
 use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker as _, Event, Protocol as _};
 use leveret_frontend::limits::{DRAIN_SILENCE_MS, PAUSED_HEARTBEAT_MS};
 use leveret_frontend::{ConnectionEnd, Peer};
 use leveret_model::{Body, Command, NewRecord, QueueDeclare};
+use leveret_settings::values::ByteSize;
 
 use crate::limits::{
     CLOSE_WAIT_MS, HEAD_BYTES_MAX, HEADERS_MAX, TRANSACTION_BYTES_MAX, WAITING_RESPONSE_BYTES_MAX,
 };
 use crate::testing::{CONNECT, ID, World};
 use crate::{Settings, Transport};
+
+fn without_default_user() -> Settings {
+    Settings { default_user: String::new(), ..Settings::default() }
+}
 
 /// Builds a frame from its command and headers, separated by spaces.
 fn frame(head: &str, body: &str) -> String {
@@ -110,7 +117,7 @@ fn bad_first_frames_get_an_error_and_close() {
         ("CONNECT content-length:70000", "Frame too large"),
         ("\x16\x03\x01", "Malformed frame"),
     ] {
-        let mut world = World::new(Settings::default());
+        let mut world = World::new(without_default_user());
         assert_eq!(summary(&world.ask(&[head])), [format!("ERROR {message}")]);
         assert!(world.closes(), "{head}");
     }
@@ -121,8 +128,7 @@ fn bad_first_frames_get_an_error_and_close() {
 
 #[test]
 fn anonymous_login_is_the_default_user_and_follows_loopback_users() {
-    let default_login = Some(LoginCredentials::new("guest", b"guest"));
-    let settings = Settings { default_login, connects_implicitly: true, ..Settings::default() };
+    let settings = Settings { implicit_connect: true, ..Settings::default() };
     let mut local = World::new(settings.clone());
     assert_eq!(summary(&local.ask(&["SEND destination:q receipt:r"])), ["RECEIPT r"]);
     let mut remote = World::with_peer(settings, Peer::default());
@@ -134,10 +140,11 @@ fn http_auth_decides_the_user_whatever_the_connect_frame_says() {
     let answer = |password: Option<&[u8]>, connect: &str| {
         let upgrade = password.map(|password| LoginCredentials::new("guest", password));
         let mut world = World::new(Settings::default());
-        world
-            .connection
-            .wire
-            .configure(Default::default(), Transport::WebSocketWithHttpAuth(upgrade));
+        world.connection.wire.configure(
+            Arc::new(without_default_user()),
+            Arc::default(),
+            Transport::WebSocketWithHttpAuth(upgrade),
+        );
         summary(&world.ask(&[connect]))
     };
     let valid = "CONNECT login:guest passcode:guest";
@@ -410,9 +417,12 @@ fn oversized_transactions_close_without_effect() {
 
 #[test]
 fn transactions_of_a_vhost_share_a_limit_until_they_end() {
-    let settings = Settings { vhost_transaction_bytes_max: 500, ..Settings::default() };
+    let settings =
+        Arc::new(Settings { max_transaction_bytes: ByteSize(500), ..Settings::default() });
+    let usage = Arc::default();
     let begin = || {
-        let mut world = World::new(settings.clone());
+        let mut world = World::new(Settings::default());
+        world.connection.wire.configure(Arc::clone(&settings), Arc::clone(&usage), Transport::Tcp);
         world.send(CONNECT);
         world.take_frames();
         let said =

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_frontend::objects::ObjectCharge;
+use leveret_settings::or_unlimited;
 
+use crate::Settings;
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, StoredFrame};
+use crate::handshake::Terms;
 use crate::limits::{ITEM_BYTES, TRANSACTION_BYTES_MAX};
-use crate::settings::Settings;
 use crate::subscriptions::Settle;
 use crate::usage::Charge;
 
@@ -32,16 +34,16 @@ impl Transactions {
         frame: Frame<'_>,
         vhost: &Arc<str>,
         object: ObjectCharge,
-        settings: &Settings,
+        terms: &Terms,
     ) -> Outcome {
         let id = id_of(frame)?;
         if self.open.contains_key(&id) {
             return Err(Fault::refuse("Bad transaction", "The transaction has already begun"));
         }
-        let charge = Charge::new(&settings.transaction_usage, vhost, object);
+        let charge = Charge::new(&terms.transaction_usage, vhost, object);
         self.open
             .insert(id.clone(), Transaction { sends: Vec::new(), settles: Vec::new(), charge });
-        self.charge(&id, id.len(), settings).map(drop)
+        self.charge(&id, id.len(), &terms.settings).map(drop)
     }
 
     /// Removes the transaction of a COMMIT or ABORT.
@@ -91,7 +93,7 @@ impl Transactions {
                 format!("Open transactions may hold at most {TRANSACTION_BYTES_MAX} bytes");
             return Err(Fault::fatal("Transaction too large", detail));
         }
-        if vhost_bytes > settings.vhost_transaction_bytes_max {
+        if vhost_bytes as u64 > or_unlimited(settings.max_transaction_bytes.0) {
             let detail = "The vhost's open transactions have reached stomp.max_transaction_bytes";
             return Err(Fault::fatal("Transaction too large", detail));
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use leveret_codec::{ReplyCode, Table};
 use leveret_frontend::connection::Expiry;
+use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::shell::{Halt, Shell, ShellState, Turn, Wire};
@@ -65,8 +66,14 @@ impl Shared {
 
 impl Stream {
     /// Sets the listener's settings and the address to advertise, before any input.
-    pub fn configure(&mut self, settings: Arc<Settings>, address: Address) {
+    pub fn configure(
+        &mut self,
+        settings: Arc<Settings>,
+        address: Address,
+        anonymous_login: Option<LoginCredentials>,
+    ) {
         self.terms.settings = settings;
+        self.terms.anonymous_login = anonymous_login;
         self.terms.address = address;
     }
 
@@ -141,10 +148,10 @@ impl Stream {
     fn frame_bytes_max(&self) -> u64 {
         let Terms { config, settings, frame_bytes_max, .. } = &self.terms;
         match (&self.phase, *frame_bytes_max) {
-            (Phase::Handshake(_), _) => {
-                let configured = settings.initial_frame_bytes_max.or(config.initial_frame_max);
-                configured.unwrap_or(INITIAL_FRAME_BYTES_MAX).into()
-            }
+            (Phase::Handshake(_), _) => match settings.initial_frame_max.0 {
+                0 => config.initial_frame_max.unwrap_or(INITIAL_FRAME_BYTES_MAX).into(),
+                bytes => bytes,
+            },
             (_, 0) => config.max_message_size + FRAME_OVERHEAD_BYTES,
             (_, negotiated) => negotiated.into(),
         }
@@ -171,6 +178,7 @@ impl Wire for Stream {
             terms: Terms {
                 config,
                 settings: Arc::clone(&DEFAULTS),
+                anonymous_login: None,
                 address: Address::default(),
                 client_properties: Table::new(),
                 frame_bytes_max: 0,

@@ -86,7 +86,7 @@ impl Handshake {
             (Step::SaslHandshake, Command::Request(id, Request::SaslHandshake)) => {
                 let offered = sasl::offered(&terms.config, &cx.client.peer);
                 let mut names: Vec<&str> = offered.map(Mechanism::name).collect();
-                if terms.settings.anonymous_login.is_some() {
+                if terms.anonymous_login.is_some() {
                     names.push(sasl::ANONYMOUS);
                 }
                 FrameWriter::response(id, Code::Ok, cx.out)
@@ -114,12 +114,12 @@ impl Handshake {
                 cx.respond(id, Code::Ok);
                 let settings = &terms.settings;
                 FrameWriter::new(key::TUNE, cx.out)
-                    .u32(settings.frame_bytes_max)
-                    .u32(settings.heartbeat_s.into());
+                    .u32(settings.frame_max.saturating_u32())
+                    .u32(settings.heartbeat.into());
                 Step::Tune
             }
             (Step::Tune, Command::Tune { frame_bytes_max, heartbeat_s }) => {
-                let limits = [terms.settings.frame_bytes_max, frame_bytes_max];
+                let limits = [terms.settings.frame_max.saturating_u32(), frame_bytes_max];
                 terms.frame_bytes_max =
                     limits.into_iter().filter(|max| *max > 0).min().unwrap_or(0);
                 cx.core.idle = IdleTimer::new(idle_timeouts(heartbeat_s), cx.now);
@@ -173,7 +173,7 @@ pub(crate) fn read_credentials(
     peer: &Peer,
 ) -> Result<(&'static str, LoginCredentials), Code> {
     if name == sasl::ANONYMOUS {
-        let login = terms.settings.anonymous_login.clone().ok_or(Code::UnknownMechanism)?;
+        let login = terms.anonymous_login.clone().ok_or(Code::UnknownMechanism)?;
         return Ok((sasl::ANONYMOUS, login));
     }
     let offered = sasl::offered(&terms.config, peer).find(|mechanism| mechanism.name() == name);

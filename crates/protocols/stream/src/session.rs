@@ -67,7 +67,10 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(terms: &Terms) -> Self {
-        let intake = Intake::new(terms.config.max_message_size, terms.settings.batch_bytes_max);
+        let intake = Intake::new(
+            terms.config.max_message_size,
+            terms.settings.max_uncompressed_sub_entry_batch_size.saturating_u32(),
+        );
         Self {
             publishers: Publishers::new(intake),
             subscriptions: Subscriptions::new(terms.frame_bytes_max, terms.has_post_filter()),
@@ -215,7 +218,12 @@ impl Session {
             }
             Request::Query { stream, query } => return self.queries.query(id, stream, query, cx),
             Request::Change(ref change) => {
-                let change = PendingChange::plan(id, change, terms.settings.partitions_max, cx)?;
+                let change = PendingChange::plan(
+                    id,
+                    change,
+                    terms.settings.max_super_stream_partitions as usize,
+                    cx,
+                )?;
                 self.change = change.advance(None, cx);
             }
             Request::Route { routing_key, super_stream } => {

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::sync::Arc;
 
+use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
 use leveret_frontend::{ConnectionSettings, Peer};
@@ -188,6 +189,8 @@ pub struct World {
     pub node: FakeNode,
     /// The settings of further connections.
     pub settings: Settings,
+    /// Their login for SASL `ANONYMOUS`.
+    pub anonymous_login: Option<LoginCredentials>,
     /// Their other settings.
     pub config: ConnectionSettings,
     pub(crate) clients: Vec<(Connection, Socket)>,
@@ -195,8 +198,13 @@ pub struct World {
 
 impl Default for World {
     fn default() -> Self {
-        let (settings, config, clients) = Default::default();
-        Self { node: FakeNode::new(Timestamp(1_700_000_000_000)), settings, config, clients }
+        Self {
+            node: FakeNode::new(Timestamp(1_700_000_000_000)),
+            settings: Settings::default(),
+            anonymous_login: None,
+            config: Default::default(),
+            clients: Default::default(),
+        }
     }
 }
 
@@ -211,7 +219,11 @@ impl World {
             (ConnectionId(self.clients.len() as u64 + 1), Arc::new(self.config.clone()));
         let mut connection = Connection::new(id, config, peer, self.node.now);
         let address = Address { host: "here".to_owned(), port: 5552 };
-        connection.wire.configure(Arc::new(self.settings.clone()), address);
+        connection.wire.configure(
+            Arc::new(self.settings.clone()),
+            address,
+            self.anonymous_login.clone(),
+        );
         self.clients.push((connection, Socket::default()));
         id
     }
@@ -283,7 +295,7 @@ impl World {
 pub fn fuzz_connection(data: &[u8]) {
     let [choice, input @ ..] = data else { return };
     let mut world = World::default();
-    world.settings.batch_bytes_max = 1 << 20;
+    world.settings.max_uncompressed_sub_entry_batch_size.0 = 1 << 20;
     let id = if choice & 3 == 0 { world.accept() } else { world.connect() };
     world.node.defer = choice & 4 != 0;
     for part in input.chunks(usize::from(choice >> 3) * 8 + 1) {

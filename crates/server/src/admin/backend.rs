@@ -86,7 +86,7 @@ impl ServerAdmin {
                 node: Arc::clone(node),
                 clock: Arc::clone(clock),
                 hub,
-                exchange: config.mqtt.exchange.as_str().into(),
+                exchange: Arc::clone(&config.mqtt.exchange),
             },
             proposals: Proposals {
                 node: Arc::clone(node),

@@ -95,15 +95,12 @@ struct SettingsSource {
 impl SettingsSource {
     fn new(live: Receiver<Arc<Config>>) -> Self {
         let config = Arc::clone(&live.borrow());
-        let section = &config.amqp10;
         let at_start = Settings {
+            section: Arc::new(config.amqp10.clone()),
             node_name: config.node_name.clone(),
             default_vhost: config.auth.default_vhost.as_str().into(),
             anonymous_login: anonymous_login(&config),
             offers_external: false,
-            sessions_max: section.session_max_per_connection,
-            links_max: section.link_max_per_session,
-            permits_address_v1: section.permit_address_v1,
             service_bus: super::service_bus::keys(&config),
         };
         Self { at_start, config: live }

@@ -4,7 +4,7 @@ use super::Server;
 use super::services::{ListenerKind, Role};
 use crate::clock::Clock;
 use crate::config::ByteSize;
-use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
+use crate::config::mqtt::{ClientIdFrom, Mqtt};
 use crate::monitor::resources;
 use crate::net::deadline::Deadline;
 use crate::net::listener::protocol::ProtocolListener;
@@ -17,9 +17,9 @@ use crate::storage::objects::store_limit;
 use crate::storage::payloads::PayloadFile;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
-use leveret_engine::{QueueKind, User};
+use leveret_engine::User;
 use leveret_node::{ClientSession, Node};
-use leveret_protocol_mqtt::{Connection, Hub, PayloadDisk, Settings, StoreWorker};
+use leveret_protocol_mqtt::{Connection, Hub, PayloadDisk, RetainedStorage, StoreWorker};
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -37,9 +37,7 @@ impl Server {
     /// Returns the state that the MQTT connections share. The first call starts its worker.
     pub(super) fn mqtt_hub(&mut self, config: &Config) -> Arc<Hub> {
         let hub = self.mqtt.get_or_init(|| {
-            let memory = total_memory(config, resources::memory_total());
-            let settings = settings(&config.mqtt, memory, payload_disk(&self.node));
-            let hub = Hub::new(settings, u64::from_le_bytes(random()));
+            let hub = new_hub(config, &self.node);
             let node = Arc::downgrade(&self.node);
             hub.watch_level_3(move || {
                 node.upgrade().is_some_and(|node| node.feature_level() >= FeatureLevel::V3)
@@ -163,43 +161,17 @@ fn payload_disk(node: &Node) -> Option<Arc<dyn PayloadDisk>> {
     }
 }
 
-fn settings(mqtt: &Mqtt, memory: u64, payload_disk: Option<Arc<dyn PayloadDisk>>) -> Settings {
-    let defaults = Mqtt::default();
+/// Creates the hub, with the default limits of its stores scaled to the node's memory.
+fn new_hub(config: &Config, node: &Node) -> Arc<Hub> {
+    let memory = total_memory(config, resources::memory_total());
     let scaled = |size: ByteSize, default: ByteSize| store_limit(size.0, default.0, memory);
-    let limit = |n: u64| if n == 0 { u64::MAX } else { n };
-    let bytes = |size: ByteSize| size.0 as usize;
-    let allows_anonymous = mqtt.allow_anonymous && !mqtt.anonymous_user.is_empty();
-    let anonymous = (mqtt.anonymous_user.as_str().into(), mqtt.anonymous_pass.0.as_str().into());
-    // In 256 MiB, that leaves room for the topics of `mqtt.max_retained_messages`.
-    let retained_memory =
-        scaled(mqtt.max_retained_bytes, defaults.max_retained_bytes).saturating_mul(2);
-    Settings {
-        vhost: mqtt.vhost.as_str().into(),
-        exchange: mqtt.exchange.as_str().into(),
-        anonymous: allows_anonymous.then_some(anonymous),
-        ssl_cert_login: mqtt.ssl_cert_login,
-        set_client_id_annotation: mqtt.set_client_id_annotation,
-        ignore_colons_in_username: mqtt.ignore_colons_in_username,
-        disconnect_on_unauthorized: mqtt.disconnect_on_unauthorized,
-        login_timeout_ms: mqtt.login_timeout,
-        prefetch: mqtt.prefetch,
-        copy_per_subscription_prefixes: mqtt.copy_per_subscription_prefixes.clone(),
-        topic_alias_maximum: mqtt.topic_alias_maximum,
-        max_session_expiry_s: mqtt.max_session_expiry_interval_seconds,
-        durable_queue_type: match mqtt.durable_queue_type {
-            DurableQueueType::Auto => None,
-            DurableQueueType::Classic => Some(QueueKind::Classic),
-            DurableQueueType::Quorum => Some(QueueKind::Quorum),
-        },
-        max_packet_size_unauthenticated: bytes(mqtt.max_packet_size_unauthenticated),
-        max_packet_size_authenticated: bytes(mqtt.max_packet_size_authenticated),
-        max_qos0_backlog: limit(mqtt.max_qos0_backlog),
-        max_sessions: limit(mqtt.max_sessions),
-        max_session_bytes: limit(scaled(mqtt.max_session_bytes, defaults.max_session_bytes)),
-        max_subscriptions: limit(mqtt.max_subscriptions),
-        max_retained_messages: limit(mqtt.max_retained_messages),
-        max_retained_bytes: limit(mqtt.max_retained_bytes.0),
-        max_retained_memory: limit(retained_memory),
-        payload_disk,
-    }
+    let defaults = Mqtt::default();
+    let mut mqtt = config.mqtt.clone();
+    mqtt.max_session_bytes = ByteSize(scaled(mqtt.max_session_bytes, defaults.max_session_bytes));
+    let storage = RetainedStorage {
+        // In 256 MiB, that leaves room for the topics of `mqtt.max_retained_messages`.
+        memory_max: scaled(mqtt.max_retained_bytes, defaults.max_retained_bytes).saturating_mul(2),
+        disk: payload_disk(node),
+    };
+    Hub::with_storage(mqtt, storage, u64::from_le_bytes(random()))
 }

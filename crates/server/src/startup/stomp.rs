@@ -1,15 +1,12 @@
 //! Converts the configuration to the listeners of STOMP.
 
-use crate::config::stomp::Stomp;
 use crate::config::websocket::MessageType;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::net::websocket::{Encoding, Framing};
 use leveret_config::Config;
 use leveret_frontend::connection::LoginCredentials;
-use leveret_protocol_stomp::{
-    Connection, SUBPROTOCOLS, Settings, TransactionUsage, Transport, frame_len,
-};
+use leveret_protocol_stomp::{Connection, SUBPROTOCOLS, TransactionUsage, Transport, frame_len};
 use std::sync::{Arc, LazyLock};
 
 /// Shared by the listeners over TCP and over WebSocket.
@@ -33,7 +30,7 @@ pub(super) fn web_listener(config: &Config) -> ProtocolListener {
 }
 
 fn serving(config: &Config) -> ProtocolListener {
-    let settings = Arc::new(settings(&config.stomp));
+    let settings = Arc::new(config.stomp.clone());
     let uses_http_auth = config.web_stomp.use_http_auth;
     ProtocolListener::new(move |connection: &mut Connection, upgrade| {
         let transport = match upgrade {
@@ -43,27 +40,6 @@ fn serving(config: &Config) -> ProtocolListener {
             ),
             Some(_) => Transport::WebSocket,
         };
-        connection.wire.configure(Arc::clone(&settings), transport);
+        connection.wire.configure(Arc::clone(&settings), Arc::clone(&TRANSACTION_USAGE), transport);
     })
-}
-
-fn settings(stomp: &Stomp) -> Settings {
-    let login = LoginCredentials::new(&stomp.default_user, stomp.default_pass.0.as_bytes());
-    Settings {
-        default_vhost: stomp.default_vhost.as_str().into(),
-        default_login: Some(login).filter(|login| !login.user().is_empty()),
-        topic_exchange: stomp.default_topic_exchange.clone(),
-        logs_in_by_certificate: stomp.ssl_cert_login,
-        connects_implicitly: stomp.implicit_connect,
-        nack_requeues: stomp.default_nack_requeue,
-        hides_server: stomp.hide_server_info,
-        login_timeout_ms: stomp.login_timeout,
-        frame_bytes_max: stomp.max_frame_size.0 as usize,
-        initial_frame_bytes_max: stomp.max_frame_size_unauthenticated.0 as usize,
-        vhost_transaction_bytes_max: match stomp.max_transaction_bytes.0 {
-            0 => usize::MAX,
-            bytes => bytes as usize,
-        },
-        transaction_usage: Arc::clone(&TRANSACTION_USAGE),
-    }
 }

@@ -4,43 +4,31 @@ use super::amqp10::{allows_anonymous, anonymous_login};
 use crate::net::listener::protocol::{Endpoints, ProtocolListener};
 use leveret_config::Config;
 use leveret_config::stream::Stream;
-use leveret_protocol_stream::{Address, Connection, Settings};
+use leveret_frontend::connection::LoginCredentials;
+use leveret_protocol_stream::{Address, Connection};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
 pub(super) fn listener(config: &Config, live: Receiver<Arc<Config>>) -> ProtocolListener {
     let stream = &config.stream;
-    let at_start = Arc::new(settings(config));
-    let section = Arc::new(stream.clone());
+    let settings = Arc::new(stream.clone());
+    let login_at_start = anonymous_login(config);
     ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
-        let settings = current(&at_start, &live.borrow());
-        connection.wire.configure(settings, advertised(&section, endpoints));
+        let address = advertised(&settings, endpoints);
+        let login = offered_login(login_at_start.as_ref(), &live.borrow());
+        connection.wire.configure(Arc::clone(&settings), address, login);
     })
     .behind_proxies(stream.proxy_protocol, &stream.trusted_proxies)
     .with_max_connections(stream.max_connections)
 }
 
-/// Returns the settings of a new connection. Only the mechanisms follow a reload.
-fn current(at_start: &Arc<Settings>, reloaded: &Config) -> Arc<Settings> {
-    if allows_anonymous(reloaded) {
-        return Arc::clone(at_start);
-    }
-    Arc::new(Settings { anonymous_login: None, ..Settings::clone(at_start) })
-}
-
-fn settings(config: &Config) -> Settings {
-    let stream = &config.stream;
-    let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
-    Settings {
-        frame_bytes_max: bytes(stream.frame_max.0),
-        initial_frame_bytes_max: Some(bytes(stream.initial_frame_max.0)).filter(|max| *max > 0),
-        heartbeat_s: stream.heartbeat,
-        partitions_max: stream.max_super_stream_partitions as usize,
-        batch_bytes_max: bytes(stream.max_uncompressed_sub_entry_batch_size.0),
-        post_filter_platforms: stream.post_filter_platforms.clone(),
-        anonymous_login: anonymous_login(config),
-    }
+/// Returns the anonymous login of a new connection. Only the mechanisms follow a reload.
+fn offered_login(
+    at_start: Option<&LoginCredentials>,
+    reloaded: &Config,
+) -> Option<LoginCredentials> {
+    if allows_anonymous(reloaded) { at_start.cloned() } else { None }
 }
 
 /// Returns the address for a client's further connections. Without a setting it is the one that the
@@ -90,12 +78,12 @@ mod tests {
     #[test]
     fn anonymous_login_needs_a_user_and_follows_the_reloaded_mechanisms() {
         let mut config = Config::default();
-        let at_start = Arc::new(settings(&config));
-        assert!(current(&at_start, &config).anonymous_login.is_some());
+        let at_start = anonymous_login(&config);
+        assert!(offered_login(at_start.as_ref(), &config).is_some());
         config.amqp.auth_mechanisms = vec!["PLAIN".to_owned()];
-        assert!(current(&at_start, &config).anonymous_login.is_none());
+        assert!(offered_login(at_start.as_ref(), &config).is_none());
         config.amqp10.anonymous_user.clear();
-        assert!(settings(&config).anonymous_login.is_none());
+        assert!(anonymous_login(&config).is_none());
     }
 
     #[test]

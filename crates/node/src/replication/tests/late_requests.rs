@@ -204,8 +204,9 @@ fn publish_behind_a_login_waits_until_its_node_knows_the_queue() {
     cut_off(&mut world);
     world.run_for(6_000);
     let queue = world.declare(0, "new");
-    let configure =
-        |it: &mut stomp::Connection| it.wire.configure(Arc::default(), stomp::Transport::Tcp);
+    let configure = |it: &mut stomp::Connection| {
+        it.wire.configure(Arc::default(), Arc::default(), stomp::Transport::Tcp)
+    };
     let mut socket = Socket::open(world.node(LATE).unwrap(), world.time(), configure);
     socket.write(b"CONNECT\naccept-version:1.2\nlogin:guest\npasscode:guest\n\n\0");
     socket.write(b"SEND\ndestination:/amq/queue/new\nreceipt:1\n\nm\0");

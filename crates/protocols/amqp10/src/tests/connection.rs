@@ -4,6 +4,7 @@ use leveret_amqp10::{Begin, Close, Detach, End, ProtocolHeader, SaslInit, SaslRe
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
 use leveret_frontend::{ConnectionEnd, ConnectionSettings, Mechanism, Peer};
+use leveret_settings::amqp10::Amqp10;
 
 use super::*;
 use crate::limits::{ATTACH_BYTES_MAX, CLOSE_WAIT_MS, INITIAL_FRAME_MAX};
@@ -88,8 +89,10 @@ fn idle_timeouts_apply_in_both_directions() {
 #[test]
 fn session_or_link_beyond_its_limit_closes_the_connection() {
     let limited = || {
-        let mut world =
-            World::local(Settings { sessions_max: 2, links_max: 2, ..Settings::default() });
+        let section =
+            Amqp10 { session_max_per_connection: 2, link_max_per_session: 2, ..Amqp10::default() }
+                .into();
+        let mut world = World::local(Settings { section, ..Settings::default() });
         world.open(&Open::default());
         world
     };

@@ -2,6 +2,7 @@
 
 use leveret_amqp10::{Detach, SenderSettleMode, Symbols, Target};
 use leveret_frontend::contract::{Event, Protocol as _};
+use leveret_settings::amqp10::Amqp10;
 
 use super::*;
 use crate::limits::{
@@ -191,7 +192,8 @@ fn addresses_of_version_1_work_only_if_permitted() {
     let mut world = opened();
     world.put(sender(0, Some("q")));
     assert_eq!(world.lines(), ["refusal", "detach amqp:invalid-field"]);
-    let mut world = World::local(Settings { permits_address_v1: true, ..Settings::default() });
+    let section = Amqp10 { permit_address_v1: true, ..Amqp10::default() }.into();
+    let mut world = World::local(Settings { section, ..Settings::default() });
     world.open(&Open::default());
     world.attach(&receiver(1, "/topic/a.*"));
     world.attach(&sender(0, Some("/exchange/amq.topic")));

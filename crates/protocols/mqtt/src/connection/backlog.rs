@@ -6,6 +6,7 @@ use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_model::topology::ClientBound;
 use leveret_model::{QueueId, Timestamp};
+use leveret_settings::or_unlimited;
 use tracing::warn;
 
 use super::turn::Turn;
@@ -63,7 +64,8 @@ impl Backlog {
         if counts.ready > 0 || is_blocked {
             self.watch(cx.now);
         }
-        let n_by_count = counts.ready.saturating_sub(cx.hub.settings.max_qos0_backlog);
+        let n_by_count =
+            counts.ready.saturating_sub(or_unlimited(cx.hub.settings.max_qos0_backlog));
         let n_excess = n_by_count.max(n_beyond_bytes(queue, counts.ready, cx));
         self.n_excess = if is_blocked && !is_qos0_only { n_excess } else { 0 };
         if n_excess == 0 || !is_blocked {
@@ -87,7 +89,7 @@ impl Backlog {
 /// message may have any size.
 fn n_beyond_bytes<B: Broker>(queue: QueueId, n_ready: u64, cx: &Turn<'_, B>) -> u64 {
     // An operator who has lifted the limit on the count wants no drops.
-    let is_unlimited = cx.hub.settings.max_qos0_backlog == u64::MAX;
+    let is_unlimited = cx.hub.settings.max_qos0_backlog == 0;
     let default = if is_unlimited { u64::MAX } else { QOS0_BACKLOG_BYTES };
     let bytes_max = cx.broker.topology().client_bound(ClientBound::Qos0Backlog).unwrap_or(default);
     let bytes = cx.broker.ready_bytes(queue).unwrap_or(0);

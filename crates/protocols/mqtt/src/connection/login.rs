@@ -39,18 +39,21 @@ pub(super) fn start<B: Broker>(connect: &Connect<'_>, cx: &Turn<'_, B>) -> Resul
             (LoginCredentials::new(name, password), None)
         }
     };
-    let (credentials, vhost) = match (certificate(cx), &settings.anonymous) {
+    let allows_anonymous = settings.allow_anonymous && !settings.anonymous_user.is_empty();
+    let (credentials, vhost) = match certificate(cx) {
         _ if has_credentials(connect) => {
             let password = connect.password.ok_or_else(|| refused("the password is missing"))?;
             with_password(connect.user.unwrap_or_default(), password)
         }
         // The name is not split: no password would prove the user in its last part.
-        (Some(name), _) => {
+        Some(name) => {
             let vhost = mapped(&cx.broker.topology(), CERTIFICATE_VHOSTS, name);
             (LoginCredentials::verified(name), vhost)
         }
-        (None, Some((user, password))) => with_password(user, password.as_bytes()),
-        (None, None) => return Err(refused("anonymous clients are not allowed")),
+        None if allows_anonymous => {
+            with_password(&settings.anonymous_user, settings.anonymous_pass.0.as_bytes())
+        }
+        None => return Err(refused("anonymous clients are not allowed")),
     };
     let vhost = vhost.or_else(of_port).unwrap_or_else(|| Arc::clone(&settings.vhost));
     Ok(Login::start(credentials, Some(vhost), cx.client, cx.broker, cx.now).checking_access_first())

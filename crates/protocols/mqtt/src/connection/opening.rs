@@ -194,7 +194,7 @@ impl Opening {
         let queue = self.find_queue(cx).filter(|queue| queue.exclusive_owner.is_none());
         let qos0 = self.find_qos0_queue(cx);
         let settings = &cx.hub.settings;
-        let max_s = settings.max_session_expiry_s;
+        let max_s = settings.max_session_expiry_interval_seconds;
         let lasts = |record: &SessionRecord| {
             let freed =
                 without_former_limit(record, &cx.client.vhost, &cx.broker.topology(), settings);
@@ -320,7 +320,7 @@ impl Opening {
         all.push(properties::TOPIC_ALIAS_MAXIMUM);
         all.put_u16(settings.topic_alias_maximum);
         all.push(properties::MAXIMUM_PACKET_SIZE);
-        all.put_u32(u32::try_from(settings.max_packet_size_authenticated).unwrap_or(u32::MAX));
+        all.put_u32(settings.max_packet_size_authenticated.saturating_u32());
         if expiry_s != self.requested_expiry_s {
             all.push(properties::SESSION_EXPIRY);
             all.put_u32(expiry_s);

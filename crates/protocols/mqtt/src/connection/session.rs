@@ -7,13 +7,14 @@ use std::task::Waker;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{Access, ClientState};
 use leveret_model::{BrokerError, ConnectionId, Permission, QueueId, Timestamp, Topology};
+use leveret_settings::or_unlimited;
 use tracing::warn;
 
 use super::turn::Turn;
+use crate::Settings;
 use crate::fault::{Fault, Reason};
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{SESSIONLESS_WILL_DELAY_S_MAX, TAKEOVER_WAIT_MS};
-use crate::settings::Settings;
 use crate::store::Store;
 use crate::store::entry::{
     Kind, Owner, Qos2State, SessionRecord, SessionState, Share, Stamp, Value, Will,
@@ -391,10 +392,12 @@ pub(super) fn check_will(
 
 fn check_room(store: &Store, is_new: bool, settings: &Settings) -> Result<(), Fault> {
     let kinds = [Kind::Session, Kind::Will, Kind::Qos2, Kind::Replay].into_iter();
-    if is_new && store.index.usage(Kind::Session).n >= settings.max_sessions {
+    if is_new && store.index.usage(Kind::Session).n >= or_unlimited(settings.max_sessions) {
         return Err(Fault::limit("mqtt.max_sessions"));
     }
-    if kinds.map(|kind| store.index.usage(kind).bytes).sum::<u64>() >= settings.max_session_bytes {
+    if kinds.map(|kind| store.index.usage(kind).bytes).sum::<u64>()
+        >= or_unlimited(settings.max_session_bytes.0)
+    {
         return Err(Fault::limit("mqtt.max_session_bytes"));
     }
     Ok(())

@@ -12,6 +12,7 @@ use leveret_model::{
     BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueMeta, ResourceKind,
     Table, Topology, Value, names,
 };
+use leveret_settings::or_unlimited;
 use tracing::warn;
 
 use super::call_batch::CallBatch;
@@ -63,7 +64,7 @@ pub(super) fn subscribe<B: Broker>(
     let mut plan = RequestPlan::new(Vec::new(), cx.now);
     let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
     let (mut joins, mut replacements) = (Vec::new(), BTreeMap::new());
-    let mut room = cx.hub.settings.max_subscriptions.saturating_sub(n_bindings);
+    let mut room = or_unlimited(cx.hub.settings.max_subscriptions).saturating_sub(n_bindings);
     for (&(filter, options), checked) in filters.iter().zip(checks) {
         if let Err(fault) =
             checked.map_err(Fault::from).and_then(|()| admit(filter, &mut room, parts, cx))

@@ -19,11 +19,11 @@ use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, Tim
 use smallvec::SmallVec;
 
 use super::{CLIENT_ID, CORRELATION_ID, Marks, Section};
+use crate::Settings;
 use crate::codec::Message;
 use crate::codec::cursor::printable;
 use crate::codec::properties::{self, Value};
 use crate::fault::{Fault, Reason};
-use crate::settings::Settings;
 use crate::topic;
 
 /// The encoded properties of a message that has only a delivery mode.

@@ -6,6 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
+/// The room that a node has for the retained messages of each vhost.
+#[derive(Clone, Default)]
+pub struct RetainedStorage {
+    /// The part of `max_retained_bytes` that may be in memory; 0 is unlimited.
+    pub memory_max: u64,
+    /// `None` keeps all payloads in memory.
+    pub disk: Option<Arc<dyn PayloadDisk>>,
+}
+
 /// The node's disk space for retained payloads. It need not survive the process, because the
 /// store's stream has them too.
 pub trait PayloadDisk: Send + Sync {

@@ -111,7 +111,9 @@ impl Janitor {
                 let retry_at = now.plus(POLL_MS);
                 return self.store.lock().index.expiries.add(retry_at, kind, Arc::clone(key));
             }
-            if session.queue.is_some() && session.expiry_s >= hub.settings.max_session_expiry_s {
+            if session.queue.is_some()
+                && session.expiry_s >= hub.settings.max_session_expiry_interval_seconds
+            {
                 warn!(
                     vhost = &*self.vhost,
                     client_id = &**key,

@@ -10,12 +10,12 @@ use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm, Timestamp, User};
 use tracing::warn;
 
+use crate::Settings;
 use crate::hub::SharedStore;
 use crate::limits::{DUTIES_PER_TURN, WILL_RETRY_MS, WILL_RETRY_MS_MAX};
 use crate::message::Marks;
 use crate::message::inbound::{Origin, Producer};
 use crate::message::will_ids::WillIds;
-use crate::settings::Settings;
 use crate::store::entry::{Kind, Stamp, Value, Will};
 use crate::store::journal::Ticket;
 

@@ -5,6 +5,7 @@ use leveret_model::command::{PermissionSpec, VhostLimit};
 use leveret_model::names::MQTT_STORE;
 use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
 use leveret_model::{Body, Command, ExchangeDeclare, NewRecord, Table, Timestamp};
+use leveret_settings::values::ByteSize;
 
 use super::*;
 use crate::Settings;
@@ -183,7 +184,7 @@ fn filters_shares_and_open_qos_2_exchanges_are_limited() {
         let expected = if n < SESSION_SHARES_MAX { 0 } else { QUOTA_EXCEEDED };
         assert_eq!(world.subscribe(client, &format!("$share/g/{n}"), 0).0, expected);
     }
-    let mut world = World::new(Settings { max_session_bytes: 1, ..settings() });
+    let mut world = World::new(Settings { max_session_bytes: ByteSize(1), ..settings() });
     let (client, ..) = world.resume("a");
     let mut ids = 1..;
     let refused = ids.find(|id| world.ask(client, &publish(0x34, "t", *id, "m"))[0][4] != 0x10);

@@ -3,22 +3,24 @@
 use leveret_model::Command;
 use leveret_model::parameter::ParameterValue;
 use leveret_model::topology::VHOST_BOUNDS;
+use leveret_settings::values::ByteSize;
 
 use super::*;
-use crate::Settings;
 use crate::limits::{OVERSIZED_RETRY_MS, SESSION_SUBSCRIPTIONS_MAX};
 use crate::topic::CLIENT_ID_BYTES_MAX;
+use crate::{Hub, RetainedStorage, Settings};
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 #[test]
 fn retained_message_beyond_a_limit_is_refused_but_can_replace_or_delete() {
+    let little_memory = RetainedStorage { memory_max: 200, disk: None };
     for limited in [
-        Settings { max_retained_messages: 1, ..settings() },
-        Settings { max_retained_bytes: 300, ..settings() },
-        Settings { max_retained_memory: 200, ..settings() },
+        Hub::new(Settings { max_retained_messages: 1, ..settings() }, 1),
+        Hub::new(Settings { max_retained_bytes: ByteSize(300), ..settings() }, 1),
+        Hub::with_storage(settings(), little_memory, 1),
     ] {
-        let mut world = World::new(limited);
+        let mut world = World::with_hub(limited);
         let client = world.clean("a");
         let steps = [("a", "1"), ("b", "1"), ("a", "2"), ("a", ""), ("b", "1")];
         let reasons =
@@ -31,7 +33,7 @@ fn retained_message_beyond_a_limit_is_refused_but_can_replace_or_delete() {
 fn session_beyond_a_limit_is_refused_but_clean_ones_are_not() {
     for limited in [
         Settings { max_sessions: 1, ..settings() },
-        Settings { max_session_bytes: 1, ..settings() },
+        Settings { max_session_bytes: ByteSize(1), ..settings() },
     ] {
         let mut world = World::new(limited);
         world.resume("a");
@@ -40,6 +42,21 @@ fn session_beyond_a_limit_is_refused_but_clean_ones_are_not() {
         world.clean("b");
         assert!(world.resume("a").1);
     }
+}
+
+#[test]
+fn limit_of_zero_is_unlimited() {
+    let mut world = World::new(Settings {
+        max_sessions: 0,
+        max_session_bytes: ByteSize(0),
+        max_subscriptions: 0,
+        max_retained_messages: 0,
+        max_retained_bytes: ByteSize(0),
+        ..settings()
+    });
+    let client = world.resume("a").0;
+    assert_eq!(world.subscribe(client, "other", 0).0, 0);
+    assert_eq!(world.ask(client, &publish(0x33, "t", 1, "1"))[0][4], 0x10);
 }
 
 #[test]

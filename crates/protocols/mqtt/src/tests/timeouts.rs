@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_frontend::contract::Event;
 use leveret_model::command::{ApplyTo, PolicySpec};
 use leveret_model::{Command, ParameterValue, QueueKind};
+use leveret_settings::mqtt::DurableQueueType;
 
 use super::*;
 
@@ -35,7 +36,11 @@ fn with_timeout(key: &str) -> (World, ConnectionId) {
 }
 
 fn world_with_queues(kind: QueueKind) -> World {
-    World::new(crate::Settings { durable_queue_type: Some(kind), ..settings() })
+    let durable_queue_type = match kind {
+        QueueKind::Quorum => DurableQueueType::Quorum,
+        _ => DurableQueueType::Classic,
+    };
+    World::new(crate::Settings { durable_queue_type, ..settings() })
 }
 
 fn timed() -> (World, ConnectionId) {

@@ -2,6 +2,7 @@
 
 use leveret_frontend::contract::Broker;
 use leveret_model::QueueKind;
+use leveret_settings::mqtt::DurableQueueType;
 
 use super::*;
 use crate::Settings;
@@ -10,8 +11,8 @@ use crate::store::entry::{Kind, SessionRecord, Value};
 
 const QUEUE: &str = "mqtt-subscription-aqos1";
 
-fn with_expiry(max_session_expiry_s: u32) -> Settings {
-    Settings { max_session_expiry_s, ..settings() }
+fn with_expiry(max_session_expiry_interval_seconds: u32) -> Settings {
+    Settings { max_session_expiry_interval_seconds, ..settings() }
 }
 
 /// Returns a broker where `a`, which asks for 60 s, is offline and has one message.
@@ -71,7 +72,7 @@ fn queue_stays_classic_if_a_policy_for_quorum_queues_could_remove_its_messages()
     use leveret_model::command::{ApplyTo, Command, PolicySpec};
 
     for key in ["max-length", "max-length-bytes", "message-ttl", "expires", "delivery-limit"] {
-        let durable_queue_type = Some(QueueKind::Quorum);
+        let durable_queue_type = DurableQueueType::Quorum;
         let mut world = World::new(Settings { durable_queue_type, ..with_expiry(u32::MAX) });
         let policy = PolicySpec {
             vhost: "/".into(),
@@ -93,7 +94,7 @@ fn queue_stays_classic_if_a_policy_for_quorum_queues_could_remove_its_messages()
 
 #[test]
 fn imported_queues_get_the_expiry_and_the_type_in_bounded_steps() {
-    let durable_queue_type = Some(QueueKind::Quorum);
+    let durable_queue_type = DurableQueueType::Quorum;
     let mut world = World::new(Settings { durable_queue_type, ..with_expiry(u32::MAX) });
     let names = Vec::from_iter((0..10).map(|n| format!("mqtt-subscription-{n}qos1")));
     names.iter().for_each(|name| world.import(name, 30_000, &["t"]));

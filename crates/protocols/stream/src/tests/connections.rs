@@ -67,8 +67,7 @@ fn anonymous_login_needs_its_setting_and_keeps_a_loopback_user_local() {
         (None, true, Code::UnknownMechanism),
     ] {
         let is_offered = login.is_some();
-        let mut world = World::default();
-        world.settings.anonymous_login = login;
+        let mut world = World { anonymous_login: login, ..World::default() };
         let client = world.accept_from(Peer { loopback, ..Peer::default() });
         world.send(client, &handshake(0, 0)[..2].concat());
         assert_eq!(world.take_frames(client)[1].content.0.ends_with(b"ANONYMOUS"), is_offered);

@@ -56,7 +56,7 @@ fn metadata_names_this_node_for_each_permitted_stream() {
 #[test]
 fn super_stream_is_created_routed_and_deleted_with_late_answers() {
     let mut world = World::default();
-    world.settings.partitions_max = 2;
+    world.settings.max_super_stream_partitions = 2;
     let client = world.connect();
     for (streams, keys, expected) in [
         (&["a", "b", "c"][..], &["0", "1", "2"][..], Code::PreconditionFailed),

@@ -219,7 +219,7 @@ fn dynamic_name(
 }
 
 fn old_address(text: &str, env: &PlanContext<'_>) -> Handled<OldAddress> {
-    if !env.settings.permits_address_v1 {
+    if !env.settings.section.permit_address_v1 {
         let reason = "expected /queues/NAME or /exchanges/NAME/KEY; amqp10.permit_address_v1 \
                       permits the addresses of RabbitMQ 3.x";
         return Err(address::invalid(text, reason));

@@ -28,7 +28,11 @@ type Headers<'a> = Vec<(&'a str, String)>;
 impl Stomp {
     pub(super) fn connect(node: &Node, style: &Style, now: Timestamp) -> (Socket, Self) {
         let mut socket = Socket::open(node, now, |connection: &mut Connection| {
-            connection.wire.configure(Arc::new(Settings::default()), Transport::Tcp);
+            connection.wire.configure(
+                Arc::new(Settings::default()),
+                Arc::default(),
+                Transport::Tcp,
+            );
         });
         socket.write(CONNECT.as_bytes());
         let wire = Self {

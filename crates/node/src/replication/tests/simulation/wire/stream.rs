@@ -52,7 +52,7 @@ struct Reading {
 impl Stream {
     pub(super) fn connect(node: &Node, style: &Style, now: Timestamp) -> (Socket, Self) {
         let mut socket = Socket::open(node, now, |connection: &mut Connection| {
-            connection.wire.configure(Arc::new(Settings::default()), Address::default());
+            connection.wire.configure(Arc::new(Settings::default()), Address::default(), None);
         });
         socket.write(&handshake(style.frame_bytes_max, 0).concat());
         let wire = Self {
