@@ -7,6 +7,7 @@ use super::tls_section::{SanType, set_example};
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 /// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
 pub fn schema() -> Value {
@@ -47,6 +48,16 @@ pub(super) fn known_keys() -> toml::Table {
     set_example(&mut example.web_stomp.listener.tls);
     set_example(&mut example.web_mqtt.tls);
     toml::Table::try_from(example).unwrap_or_default()
+}
+
+/// Returns the names of a section's keys that hold one value.
+pub(super) fn scalar_keys(section: &str) -> impl Iterator<Item = &'static str> {
+    static KNOWN: LazyLock<toml::Table> = LazyLock::new(known_keys);
+    let Some(toml::Value::Table(keys)) = KNOWN.get(section) else {
+        unreachable!("the configuration has no section `{section}`")
+    };
+    let scalars = keys.iter().filter(|(_, value)| !value.is_array() && !value.is_table());
+    scalars.map(|(name, _)| name.as_str())
 }
 
 /// Checks that the key at `path` accepts `value`.

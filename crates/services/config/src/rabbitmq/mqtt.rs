@@ -2,42 +2,23 @@
 //! with AMQP 1.0.
 
 use super::keys::{address, assign, expect_none, push};
+use crate::schema::scalar_keys;
 use crate::table::{leaf, put};
 use toml::{Table, Value};
 
-/// The keys below `mqtt` that keep their name. RabbitMQ lacks the last six.
-const SAME: [&str; 24] = [
-    "allow_anonymous",
-    "disconnect_on_unauthorized",
-    "durable_queue_type",
-    "exchange",
-    "ignore_colons_in_username",
-    "login_timeout",
-    "max_connections",
-    "max_packet_size_authenticated",
-    "max_packet_size_unauthenticated",
-    "max_session_expiry_interval_seconds",
-    "prefetch",
-    "proxy_protocol",
-    "ssl_cert_client_id_from",
-    "ssl_cert_login",
-    "ssl_cert_login_san_index",
-    "ssl_cert_login_san_type",
-    "topic_alias_maximum",
-    "vhost",
-    "max_qos0_backlog",
-    "max_retained_bytes",
-    "max_retained_messages",
-    "max_session_bytes",
-    "max_sessions",
-    "max_subscriptions",
-];
+/// The keys of `[mqtt]` that have another name in `rabbitmq.conf`.
+const RENAMED: [&str; 3] = ["anonymous_pass", "anonymous_user", "set_client_id_annotation"];
 
 const EXPIRY: &str = "mqtt.max_session_expiry_interval_seconds";
 
+/// Returns the keys below `mqtt` that keep their name, including those that RabbitMQ lacks.
+fn same_keys() -> impl Iterator<Item = &'static str> {
+    scalar_keys("mqtt").filter(|name| !RENAMED.contains(name))
+}
+
 /// Returns the most common keys, as candidates for a spelling hint.
 pub(super) fn common_keys() -> impl Iterator<Item = String> {
-    let names = SAME.into_iter().chain(["listeners.ssl.$", "listeners.tcp.$"]);
+    let names = same_keys().chain(["listeners.ssl.$", "listeners.tcp.$"]);
     names.map(|name| format!("mqtt.{name}"))
 }
 
@@ -104,7 +85,9 @@ pub(super) fn add(
         ["mqtt", "retained_message_store", "max_size_bytes"] => {
             assign(table, known, "mqtt.max_retained_bytes", retained_limit(value)?)?;
         }
-        ["mqtt", name] if SAME.contains(name) => assign(table, known, &words.join("."), value)?,
+        ["mqtt", name] if same_keys().any(|key| key == *name) => {
+            assign(table, known, &words.join("."), value)?
+        }
         _ => return Ok(false),
     }
     Ok(true)

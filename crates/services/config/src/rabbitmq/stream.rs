@@ -1,31 +1,19 @@
-//! Translates the `stream` keys of `rabbitmq.conf`.
+//! Translates the `stream` keys of `rabbitmq.conf`. A key with one value keeps its name.
 
 use super::keys::{address, assign, expect_none, is_unlimited, push};
+use crate::schema::scalar_keys;
 use crate::table::put;
 use leveret_settings::stream::FRAME_BYTES;
 use toml::{Table, Value};
-
-/// The keys below `stream` that keep their name.
-const SAME: [&str; 11] = [
-    "advertised_host",
-    "advertised_port",
-    "advertised_tls_host",
-    "advertised_tls_port",
-    "frame_max",
-    "heartbeat",
-    "initial_frame_max",
-    "max_connections",
-    "max_super_stream_partitions",
-    "max_uncompressed_sub_entry_batch_size",
-    "proxy_protocol",
-];
 
 /// The partitions that `infinity` allows. A request names only their number, so it needs a bound.
 const PARTITIONS_OF_INFINITY: u64 = 65_535;
 
 /// Returns the keys, as candidates for a spelling hint.
 pub(super) fn keys() -> impl Iterator<Item = String> {
-    SAME.iter().chain(&["listeners.ssl.$", "listeners.tcp.$"]).map(|name| format!("stream.{name}"))
+    scalar_keys("stream")
+        .chain(["listeners.ssl.$", "listeners.tcp.$"])
+        .map(|name| format!("stream.{name}"))
 }
 
 /// Adds a setting. Returns `false` if it is none of these keys, or its value has no meaning.
@@ -46,7 +34,7 @@ pub(super) fn add(
             put(table, listen(kind), Value::Array(Vec::new()));
         }
         ["listeners", kind @ ("ssl" | "tcp"), _] => push(table, listen(kind), &address(value)),
-        [name] if SAME.contains(name) => {
+        [name] if scalar_keys("stream").any(|key| key == *name) => {
             if is_meaningless(name, value) {
                 return Ok(false);
             }
