@@ -34,7 +34,8 @@ impl StreamRead {
         kind: QueueKind,
         queue: &ResourceName,
     ) -> Result<Self, BrokerError> {
-        let from = match arguments.get(OFFSET).filter(|_| kind == QueueKind::Stream) {
+        let requested = if kind == QueueKind::Stream { arguments.get(OFFSET) } else { None };
+        let from = match requested {
             None => StreamOffset::default(),
             Some(value) => offset(value).ok_or_else(|| {
                 let reason = format!("{{invalid_stream_offset_arg,{}}}", term::typed(value));

@@ -54,7 +54,7 @@ pub(super) fn open(
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
     let has_lost_log = store.is_marked_lost();
-    if let Some(member) = member.as_ref().filter(|_| has_lost_log) {
+    if has_lost_log && let Some(member) = &member {
         warn!(
             "a repair has emptied this node's metadata; it starts once the other nodes have a \
              leader without it, or all of them run"

@@ -58,7 +58,9 @@ pub(super) async fn recover(
     }
     let meta = metadata::open_store(data_dir.path())?;
     reserve::retain_part(data_dir.path());
-    if let Some(cluster) = cluster.as_ref().filter(|_| member.is_none()) {
+    if member.is_none()
+        && let Some(cluster) = &cluster
+    {
         let checked = cluster::check_former_member(&cluster.settings, &*meta, data_dir.path());
         checked.await.map_err(|error| match error {
             FormerMemberError::Raft(error) => StartError::Agreement(error),

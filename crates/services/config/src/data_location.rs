@@ -287,7 +287,11 @@ pub(super) fn unread_data(
         let mut nodes = rabbitmq_nodes::near(place);
         let warning = unread_warning(&nodes);
         nodes.retain(|node| !unread.contains(node));
-        warnings.extend(warning.filter(|_| !nodes.is_empty()));
+        if !nodes.is_empty()
+            && let Some(warning) = warning
+        {
+            warnings.push(warning);
+        }
         unread.append(&mut nodes);
     }
     unread

@@ -225,7 +225,10 @@ fn sized_integer(input: &str) -> IResult<&str, Vec<u8>> {
     let kinds = opt(preceded(token("/"), separated_list0(char('-'), preceded(blank, bare_atom))));
     let parts = (integer, preceded((token(":"), blank), integer), kinds);
     map_opt(parts, |(number, n_bits, kinds): (i64, i64, Option<Vec<&str>>)| {
-        let n_bytes = usize::try_from(n_bits / 8).ok().filter(|_| n_bits % 8 == 0)?;
+        if n_bits % 8 != 0 {
+            return None;
+        }
+        let n_bytes = usize::try_from(n_bits / 8).ok()?;
         let mut bytes = number.to_le_bytes().get(..n_bytes)?.to_vec();
         let mut is_big_endian = true;
         for kind in kinds.unwrap_or_default() {

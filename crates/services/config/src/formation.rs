@@ -166,8 +166,9 @@ pub(super) fn apply(
     if is_implied || discovery.is_some() {
         config.cluster.advertise = own_address(config, port);
     }
-    if let Some(cookie) =
-        cookie.filter(|_| !has_secret(config) && !config.cluster.listen.is_empty())
+    if !has_secret(config)
+        && !config.cluster.listen.is_empty()
+        && let Some(cookie) = cookie
     {
         config.cluster.secret = Secret(cookie.into_secret(warnings));
     }

@@ -146,7 +146,9 @@ pub fn merge_layers(
         variables.remove("data_dir");
     }
     let mut data_warnings = Vec::new();
-    if let Some(Value::String(named)) = variables.get_mut("data_dir").filter(|_| files.is_local()) {
+    if files.is_local()
+        && let Some(Value::String(named)) = variables.get_mut("data_dir")
+    {
         let chosen = data_location::existing_or(
             PathBuf::from(&*named),
             &earlier_data_dir,

@@ -68,7 +68,9 @@ pub(super) fn enabled(
         }),
     };
     // Bitnami's image adds these.
-    enabled.extend(environment.get("PLUGINS").into_iter().flat_map(parse_names));
+    if let Some(names) = environment.get("PLUGINS") {
+        enabled.extend(parse_names(names));
+    }
     enabled
 }
 

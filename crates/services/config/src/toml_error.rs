@@ -51,8 +51,10 @@ pub(super) fn reason(error: &Error, key: Option<&str>) -> String {
 pub(super) fn in_plain_words(error: &Error, key: Option<&str>) -> String {
     let message = error.message();
     let is_from_serde = message.starts_with("invalid ");
-    let Some((found, rust_type)) = message.rsplit_once(", expected ").filter(|_| is_from_serde)
-    else {
+    if !is_from_serde {
+        return message.to_owned();
+    }
+    let Some((found, rust_type)) = message.rsplit_once(", expected ") else {
         return message.to_owned();
     };
     let whole_number = || match key.and_then(schema::unit) {

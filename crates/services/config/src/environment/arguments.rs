@@ -30,7 +30,9 @@ pub(super) fn split(variable: &'static str, text: &str) -> Vec<Argument> {
         rest = after.trim_start();
         if is_flag(word) {
             arguments.push(Argument { variable, flag: word.to_owned(), words: Vec::new() });
-        } else if let Some(argument) = arguments.last_mut().filter(|_| word != "\\") {
+        } else if word != "\\"
+            && let Some(argument) = arguments.last_mut()
+        {
             argument.words.push(word.to_owned());
         }
     }

@@ -198,7 +198,10 @@ struct Process<'a>(&'a [(String, String)]);
 impl Lookup for Process<'_> {
     fn variable(&self, name: &str) -> Option<String> {
         let set = self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.clone());
-        set.or_else(|| self.output("hostname").filter(|_| name == "HOSTNAME"))
+        if set.is_none() && name == "HOSTNAME" {
+            return self.output("hostname");
+        }
+        set
     }
 
     fn output(&self, command: &str) -> Option<String> {

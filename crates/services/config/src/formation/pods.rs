@@ -47,7 +47,7 @@ impl Pod {
         // A host name without a domain does not resolve for other pods; the API has the suffix.
         let needs_api = !host.contains('.') && keys.contains_key("k8s.service_name");
         let mut siblings: Vec<String> = Vec::new();
-        if let Some((set, own_ordinal, domain)) = split(host, first).filter(|_| !needs_api) {
+        if !needs_api && let Some((set, own_ordinal, domain)) = split(host, first) {
             let other = |ordinal: usize| join_address(&format!("{set}-{ordinal}{domain}"), port);
             let address =
                 |ordinal| if ordinal == own_ordinal { own.clone() } else { other(ordinal) };

@@ -179,7 +179,10 @@ fn value_of<'t>(term: &'t Term, name: &str) -> Option<&'t Term> {
 
 /// Returns the text of a string or a binary.
 fn text_of(term: &Term) -> Option<&str> {
-    term.as_text().filter(|_| !matches!(term, Term::Atom(_)))
+    match term {
+        Term::Atom(_) => None,
+        _ => term.as_text(),
+    }
 }
 
 #[cfg(test)]
