@@ -4,7 +4,6 @@ mod amqp10;
 mod definitions;
 mod delivered;
 mod error;
-mod interceptors;
 mod level;
 pub(crate) mod listeners;
 mod messages;

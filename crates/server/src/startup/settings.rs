@@ -2,7 +2,8 @@
 
 use crate::config::tls::TlsService;
 use leveret_config::Config;
-use leveret_frontend::{ConnectionSettings, Mechanism};
+use leveret_config::interceptors::Interception;
+use leveret_frontend::{ConnectionSettings, Interceptors, Mechanism, StampMode};
 
 /// Converts a limit of the configuration, where 0 means unlimited.
 pub(super) fn limit(value: u64) -> Option<u64> {
@@ -47,5 +48,22 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionSettings {
         default_consumer_prefetch: amqp.default_consumer_prefetch,
         consumer_timeout_ms: limit(amqp.consumer_timeout),
         ..ConnectionSettings::default()
+    }
+}
+
+/// Returns the interceptors, or `None` if all are off.
+pub(super) fn interceptors(config: &Config) -> Option<Interceptors> {
+    let timestamp = stamp_mode(config.message_interceptors.timestamp);
+    let routing_node = stamp_mode(config.message_interceptors.routing_node);
+    let is_any_on = timestamp.is_some() || routing_node.is_some();
+    let node_name = config.node_name.as_str().into();
+    is_any_on.then_some(Interceptors { timestamp, routing_node, node_name })
+}
+
+fn stamp_mode(setting: Interception) -> Option<StampMode> {
+    match setting {
+        Interception::Off => None,
+        Interception::IfAbsent => Some(StampMode::IfAbsent),
+        Interception::Overwrite => Some(StampMode::Overwrite),
     }
 }

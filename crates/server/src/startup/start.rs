@@ -171,7 +171,7 @@ impl Server {
                 .reserved_header
                 .get_or_init(|| leveret_protocol_mqtt::CLIENT_ID_HEADER);
         }
-        if let Some(interceptors) = super::interceptors::configured(config) {
+        if let Some(interceptors) = super::settings::interceptors(config) {
             node.environment().interceptors.get_or_init(|| interceptors);
         }
         let sockets = resources::sockets_max(resources::descriptor_limit());

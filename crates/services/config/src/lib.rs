@@ -36,8 +36,6 @@
 //! | `web_section` | the section of a WebSocket listener |
 //! | `tls_section` | the TLS section of a listener |
 //! | `permissions` | the permissions of a configured user |
-//! | `default_queue_type` | the value of that key |
-//! | `password_hashing` | the value of that key |
 //! | [`aliases`] | former names of keys |
 //! | [`erlang`] | parses Erlang terms |
 //! | [`files`] | reads files, also through a container's mounts |
@@ -61,7 +59,6 @@ mod auth_backends;
 pub mod changes;
 pub mod data_files;
 pub mod data_location;
-mod default_queue_type;
 pub mod definitions;
 mod definitions_section;
 pub mod environment;
@@ -75,7 +72,6 @@ pub mod load;
 mod model;
 mod new_vhosts;
 mod oauth2;
-mod password_hashing;
 mod permissions;
 pub mod plugins;
 mod process;
@@ -108,7 +104,6 @@ pub use auth_backends::{
     AuthCache, BackendKind, BackendTls, HttpAuth, LdapAuth, LdapBind, LdapQueries, LdapTls,
     MetricsAuthentication,
 };
-pub use default_queue_type::DefaultQueueType;
 pub use definitions_section::{Definitions, DefinitionsTls};
 pub use error::UNREADABLE_PASSPHRASE;
 pub use leveret_settings::network::Network;
@@ -117,7 +112,6 @@ pub use load::{ConfigError, Flags};
 pub use model::*;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{NamelessTokens, OAuth2, OAuthProvider, ResourceServer};
-pub use password_hashing::PasswordHashing;
 pub use permissions::Permissions;
 pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};

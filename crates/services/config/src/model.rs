@@ -5,12 +5,10 @@
 //! the behaviour at the limit, and explains only defaults that are special.
 
 use crate::auth_backends::{AuthCache, HttpAuth, LdapAuth, MetricsAuthentication};
-use crate::default_queue_type::DefaultQueueType;
 use crate::definitions_section::Definitions;
 use crate::interceptors::MessageInterceptors;
 use crate::new_vhosts::NewVhosts;
 use crate::oauth2::OAuth2;
-use crate::password_hashing::PasswordHashing;
 use crate::permissions::Permissions;
 use crate::service_bus::ServiceBus;
 use crate::shovels::ShovelSettings;
@@ -18,6 +16,8 @@ use crate::sign_on::WebOAuth;
 use crate::tls_section::{ListenerTls, SanLogin, Verify};
 use crate::traces::Traces;
 use crate::web_section::{WebListener, WebStomp};
+use leveret_model::QueueKind;
+use leveret_model::auth::HashAlgorithm;
 use leveret_settings::amqp10::Amqp10;
 use leveret_settings::mqtt::Mqtt;
 use leveret_settings::network::Network;
@@ -550,6 +550,62 @@ pub struct Webhook {
     /// PEM file with the CA certificates that an `https` server is verified against. Empty uses the
     /// system's.
     pub cacertfile: PathBuf,
+}
+
+/// The type of queues declared without `x-queue-type`. RabbitMQ's module names are also accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DefaultQueueType {
+    /// One replica, or as many as an `ha-mode` policy specifies.
+    #[default]
+    #[serde(alias = "rabbit_classic_queue")]
+    Classic,
+    /// A replicated queue. Every in-sync replica, at least a majority, must fsync before a confirm.
+    #[serde(alias = "rabbit_quorum_queue")]
+    Quorum,
+    /// An append-only log; consuming does not remove messages.
+    #[serde(alias = "rabbit_stream_queue")]
+    Stream,
+}
+
+impl DefaultQueueType {
+    /// Returns the default queue type for new vhosts, or `None` for the built-in default.
+    #[must_use]
+    pub fn vhost_default(self) -> Option<QueueKind> {
+        match self {
+            Self::Classic => None,
+            Self::Quorum => Some(QueueKind::Quorum),
+            Self::Stream => Some(QueueKind::Stream),
+        }
+    }
+}
+
+/// The hash algorithm for new passwords. RabbitMQ's module names are also accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PasswordHashing {
+    /// Salted SHA-256: fast, and supported by every RabbitMQ.
+    #[default]
+    #[serde(alias = "rabbit_password_hashing_sha256")]
+    Sha256,
+    /// Salted SHA-512: fast, and supported by every RabbitMQ.
+    #[serde(alias = "rabbit_password_hashing_sha512")]
+    Sha512,
+    /// PBKDF2 with 600,000 iterations: deliberately slow.
+    #[serde(alias = "rabbit_password_hashing_pbkdf2_sha256")]
+    Pbkdf2Sha256,
+}
+
+impl PasswordHashing {
+    /// Returns the engine's form of the algorithm.
+    #[must_use]
+    pub fn algorithm(self) -> HashAlgorithm {
+        match self {
+            Self::Sha256 => HashAlgorithm::Sha256,
+            Self::Sha512 => HashAlgorithm::Sha512,
+            Self::Pbkdf2Sha256 => HashAlgorithm::Pbkdf2Sha256,
+        }
+    }
 }
 
 /// The role of a cluster node.
