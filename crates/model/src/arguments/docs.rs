@@ -1,19 +1,32 @@
-//! Checks the generated tables of `docs/reference/arguments.md` against the argument table.
+//! Checks `docs/reference/arguments.md` and the web UI's list against the argument table.
 //!
-//! With `LEVERET_UPDATE_DOCS=1`, the test rewrites them instead.
+//! With `LEVERET_UPDATE_DOCS=1`, the tests rewrite them instead.
 
-use super::row::{Allowed, Merge, Row, kind_bit};
-use super::table::{DESCRIPTIONS, ROWS};
+use super::row::{ALL_KINDS, Allowed, Input, Merge, Row, kind_bit};
+use super::table::{DESCRIPTIONS, FORMS, QUEUE_MASTER_LOCATOR, ROWS};
 use super::validate::{Check, LOCATORS};
 use crate::limits::{PRIORITY_MAX, TTL_MS_MAX};
 use crate::settings::QueueKind;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/arguments.md");
+const SCRIPT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../services/management/web/argument-table.js");
+
+const SCRIPT_HEAD: &str = "\
+// The queue arguments and policy keys, generated from crates/model/src/arguments/table.rs.
+// To update: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-model --lib arguments::docs
+
+/** @type {import(\"./settings.js\").Setting[]} Keys lack the `x-` prefix of queue arguments. */
+export const ARGUMENT_TABLE = [
+";
+
+fn kind_names(mask: u8) -> Vec<&'static str> {
+    let kinds = QueueKind::ALL.into_iter().filter(|kind| mask & kind_bit(*kind) != 0);
+    kinds.map(QueueKind::name).collect()
+}
 
 fn kinds(mask: u8) -> String {
-    let kinds = QueueKind::ALL.into_iter().filter(|kind| mask & kind_bit(*kind) != 0);
-    let names: Vec<_> = kinds.map(QueueKind::name).collect();
-    if names.len() == QueueKind::ALL.len() { "all".into() } else { names.join(", ") }
+    if mask == ALL_KINDS { "all".into() } else { kind_names(mask).join(", ") }
 }
 
 fn one_of(names: &[&str]) -> String {
@@ -118,14 +131,67 @@ fn reference_page_is_up_to_date() {
     let page = with_table(&current, "arguments", header, argument_cells);
     let header = "Policy key | Queue types | Value | Operator policy | Winner";
     let page = with_table(&page, "policy keys", header, |row, description| {
-        policy_cells(row, description).filter(|_| row.argument.is_some())
+        if row.argument.is_some() { policy_cells(row, description) } else { None }
     });
     let page =
         with_table(&page, "policy-only keys", &format!("{header} | Meaning"), |row, text| {
-            policy_cells(row, text).filter(|_| row.argument.is_none())
+            if row.argument.is_none() { policy_cells(row, text) } else { None }
         });
-    if std::env::var("LEVERET_UPDATE_DOCS").is_ok_and(|value| value == "1") {
-        return std::fs::write(PAGE, page).unwrap();
+    assert_up_to_date(PAGE, &page);
+}
+
+/// Returns a row as a `Setting` of `settings.js`.
+fn web_setting(row: &Row, label: &str, input: Input, description: &str) -> String {
+    let key = row.name().trim_start_matches("x-");
+    assert!(row.policy.is_none_or(|policy| policy.name == key), "the UI derives `x-{key}`");
+    let input = match input {
+        Input::Choice(names) => format!("{names:?}"),
+        other => format!("\"{other:?}\"").to_lowercase(),
+    };
+    let mut fields = format!("key: {key:?}, label: {label:?}, type: {input}");
+    // Some policy keys are accepted for queue types on which they have no effect.
+    let (mask, only) = match (row.argument, row.policy) {
+        (Some(argument), Some(_)) => (argument.kinds, ""),
+        (Some(argument), None) => (argument.kinds, ", only: \"argument\""),
+        (None, _) if key.starts_with("ha-") => (kind_bit(QueueKind::Classic), ", only: \"policy\""),
+        (None, policy) => (policy.unwrap().kinds, ", only: \"policy\""),
+    };
+    if mask != ALL_KINDS {
+        fields += &format!(", kinds: {:?}", kind_names(mask));
     }
-    assert!(current == page, "{PAGE} is out of date; rerun with LEVERET_UPDATE_DOCS=1");
+    fields += only;
+    if row.policy.is_some_and(|policy| policy.operator) {
+        fields += ", operator: true";
+    }
+    format!("  {{ {fields}, help: {:?} }},\n", description.trim().replace('`', ""))
+}
+
+#[test]
+fn web_ui_offers_every_setting_that_has_an_effect() {
+    // The type has an input of its own, and the older locator has a successor.
+    let left_out = [super::QUEUE_TYPE, QUEUE_MASTER_LOCATOR.name()];
+    let mut script = SCRIPT_HEAD.to_owned();
+    for (row, description) in ROWS.iter().zip(DESCRIPTIONS) {
+        let name = row.name();
+        let Some(&(_, label, input)) = FORMS.iter().find(|(offered, ..)| *offered == name) else {
+            let has_no_effect = description.trim().starts_with("No effect.");
+            assert!(has_no_effect || left_out.contains(&name), "{name} needs a `#[form]`");
+            continue;
+        };
+        if let Input::Choice(choices) = input
+            && let Some(Allowed::OneOf(allowed)) = row.policy.map(|key| key.allowed)
+        {
+            assert!(choices.iter().all(|choice| allowed.contains(choice)), "{name}");
+        }
+        script += &web_setting(row, label, input, description);
+    }
+    assert_up_to_date(SCRIPT, &(script + "];\n"));
+}
+
+fn assert_up_to_date(path: &str, generated: &str) {
+    if std::env::var("LEVERET_UPDATE_DOCS").is_ok_and(|value| value == "1") {
+        return std::fs::write(path, generated).unwrap();
+    }
+    let current = std::fs::read_to_string(path).unwrap();
+    assert!(current == generated, "{path} is out of date; rerun with LEVERET_UPDATE_DOCS=1");
 }

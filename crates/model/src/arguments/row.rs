@@ -169,6 +169,20 @@ pub(crate) enum Allowed {
     Any,
 }
 
+/// The input of a setting in the web UI's forms.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Input {
+    Boolean,
+    Bytes,
+    /// The values to offer. The first is preselected.
+    Choice(&'static [&'static str]),
+    Json,
+    Ms,
+    Number,
+    Text,
+}
+
 pub(crate) const fn kind_bit(kind: QueueKind) -> u8 {
     1 << kind as u8
 }

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str, &str)] = &files![
     ("/web/amqp10.js", SCRIPT, "amqp10.js"),
     ("/web/api.js", SCRIPT, "api.js"),
     ("/web/app.js", SCRIPT, "app.js"),
+    ("/web/argument-table.js", SCRIPT, "argument-table.js"),
     ("/web/bindings.js", SCRIPT, "bindings.js"),
     ("/web/callback.js", SCRIPT, "callback.js"),
     ("/web/channel.js", SCRIPT, "channel.js"),
