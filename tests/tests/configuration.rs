@@ -373,7 +373,7 @@ fn request_is_applied_and_audited_after_the_client_disconnects() {
 
 #[test]
 fn reference_lists_no_working_policy_key_as_without_effect() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/arguments.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/generated/arguments.md");
     let page = fs::read_to_string(page).unwrap();
     let between = |start, end| page.split_once(start).unwrap().1.split_once(end).unwrap().0;
     let without_effect = between("## Accepted without effect", "\n## ");

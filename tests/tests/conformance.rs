@@ -23,12 +23,12 @@ fn library() -> Library {
 #[test]
 fn conformance_page_is_current() {
     let page =
-        std::fs::read_to_string(root().join("docs/reference/conformance.md")).unwrap_or_default();
+        std::fs::read_to_string(root().join("docs/generated/conformance.md")).unwrap_or_default();
     let current = conformance(&library());
     let line = page.lines().zip(current.lines()).position(|(old, new)| old != new);
     assert!(
         page == current,
-        "docs/reference/conformance.md is out of date (line {line:?}): run `cargo xtask differential --doc`"
+        "docs/generated/conformance.md is out of date (line {line:?}): run `cargo xtask differential --doc`"
     );
 }
 

@@ -5,7 +5,7 @@
 //! play AMQP MANAGEMENT [PATTERN...]           compare the broker with the recordings
 //! record VERSION AMQP MANAGEMENT [PATTERN...] record the responses of RabbitMQ 3.10 or 4.3
 //! record-own AMQP MANAGEMENT                  record leveret's intended differences
-//! doc                                         write docs/reference/conformance.md
+//! doc                                         write docs/generated/conformance.md
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a development tool prints its results")]
@@ -22,7 +22,7 @@ use leveret_tests::differential::{
 const SCENARIOS: &str = "tests/differential";
 
 /// The generated conformance page.
-const PAGE: &str = "docs/reference/conformance.md";
+const PAGE: &str = "docs/generated/conformance.md";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -1,4 +1,4 @@
-//! Generates `docs/reference/conformance.md` from the scenarios and their recordings. The
+//! Generates `docs/generated/conformance.md` from the scenarios and their recordings. The
 //! differential run enforces the page: every scenario that it does not list as an exception must
 //! pass.
 

@@ -1,4 +1,4 @@
-//! Checks `docs/reference/arguments.md` and the web UI's list against the argument table.
+//! Checks `docs/generated/arguments.md` and the web UI's list against the argument table.
 //!
 //! With `LEVERET_UPDATE_DOCS=1`, the tests rewrite them instead.
 
@@ -8,7 +8,7 @@ use super::validate::{Check, LOCATORS};
 use crate::limits::{PRIORITY_MAX, TTL_MS_MAX};
 use crate::settings::QueueKind;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/arguments.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/generated/arguments.md");
 const SCRIPT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../services/management/web/argument-table.js");
 

@@ -1,7 +1,7 @@
 //! The table of queue arguments and policy keys, with one row per setting.
 //!
 //! Validation, redeclare equivalence, policy validation, merging, the web UI's forms and
-//! `docs/reference/arguments.md` all come from this table. Adding an argument takes one row, one
+//! `docs/generated/arguments.md` all come from this table. Adding an argument takes one row, one
 //! [`EffectiveSettings`](crate::settings::EffectiveSettings) field (filled from the row in
 //! [`merge::effective`](crate::policy::merge::effective)) and the behaviour itself.
 //!

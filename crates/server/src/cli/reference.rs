@@ -1,4 +1,4 @@
-//! Generates `docs/reference/cli.md` from the clap definitions. Only the tests use it.
+//! Generates `docs/generated/cli.md` from the clap definitions. Only the tests use it.
 
 use super::Cli;
 use clap::builder::StyledStr;
@@ -140,7 +140,7 @@ fn cell(help: Option<&StyledStr>) -> String {
 
 #[test]
 fn cli_page_is_up_to_date() {
-    crate::generated_docs::assert_up_to_date("docs/reference/cli.md", &page());
+    crate::generated_docs::assert_up_to_date("docs/generated/cli.md", &page());
 }
 
 #[test]

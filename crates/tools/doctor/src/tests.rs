@@ -353,7 +353,7 @@ fn exit_code_tells_findings_from_failures() {
 
 #[test]
 fn every_argument_without_effect_has_a_finding() {
-    let page = include_str!("../../../../docs/reference/arguments.md");
+    let page = include_str!("../../../../docs/generated/arguments.md");
     let rows = page.lines().filter(|line| line.contains("| No effect.") && !line.contains("disk"));
     let names: Vec<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     let is_known = |name: &&str| {

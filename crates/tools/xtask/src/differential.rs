@@ -37,7 +37,7 @@ pub(crate) struct Options {
     /// Record leveret's responses for scenarios that are marked as differing.
     #[arg(long, conflicts_with = "record")]
     record_own: bool,
-    /// Regenerate `docs/reference/conformance.md` without replaying anything.
+    /// Regenerate `docs/generated/conformance.md` without replaying anything.
     #[arg(long, conflicts_with_all = ["record", "record_own", "against"])]
     doc: bool,
 }
