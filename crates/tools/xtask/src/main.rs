@@ -27,6 +27,8 @@ mod installed;
 mod interop;
 mod lanes;
 mod left_out;
+#[cfg(test)]
+mod limits_page;
 mod lint;
 mod long_runs;
 mod manual;
