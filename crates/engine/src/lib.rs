@@ -83,14 +83,14 @@ pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
 #[doc(hidden)]
 pub use format::QueueFormat;
-#[doc(hidden)]
-pub use queue::delivery::claims::Holder;
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};
 #[doc(hidden)]
 pub use queue::delivery::grant::{CREDIT_ARGUMENT, ConsumerNotice, Flow, Probe, Report};
 pub use queue::delivery::return_headers::with_returns;
+#[doc(hidden)]
+pub use queue::delivery::work::claims::Holder;
 pub use queue::effects::{
     Budget, Confirm, ConfirmOutcome, ConfirmRun, DeleteCause, Delivery, Effects, PublishBatch,
 };

@@ -30,17 +30,13 @@ pub mod effects;
 pub mod features;
 mod identity;
 pub mod latency;
-mod mishaps;
+mod ranges;
 mod replica;
 pub mod stats;
 pub mod storage;
 #[cfg(test)]
 mod tests;
-
-use crate::ids::{Seq, SeqRange};
-use delivery::consumers::ConsumerSpec;
-use effects::Effects;
-use std::ops::Range;
+mod troubles;
 
 pub use crate::renamed::queue::*;
 #[doc(hidden)]
@@ -48,42 +44,9 @@ pub use coordinator::Attempt;
 pub use coordinator::Queue;
 #[doc(hidden)]
 pub use coordinator::repair::{IfAbsent, LiveChunk, Restored};
-pub use delivery::settle::{Settle, Settlement};
+pub use delivery::consumers::consumer::ConsumerView;
+#[doc(hidden)]
+pub use delivery::stream::groups::letters::{GroupLetter, GroupLetterAnswer};
+pub use leveret_model::queue::{Settle, Settlement};
 #[doc(hidden)]
 pub use leveret_model::queue::{lookup, membership, tracking};
-
-/// A read-only view of a consumer, for management.
-#[derive(Clone, Copy, Debug)]
-pub struct ConsumerView<'a> {
-    /// The parameters of its `basic.consume`.
-    pub spec: &'a ConsumerSpec,
-    /// Whether it may receive messages, that is, it is not waiting behind a single active consumer.
-    pub active: bool,
-    /// The number of its unacknowledged messages.
-    pub unacked: u32,
-}
-
-fn positions(range: impl Into<SeqRange>) -> Range<u64> {
-    let range = range.into();
-    range.first.index()..range.first.index() + u64::from(range.n)
-}
-
-/// Appends positions of a level as [`SeqRange`]s, split so that each length fits a `u32`.
-fn push_seq_ranges(priority: u8, range: Range<u64>, ranges: &mut Vec<SeqRange>) {
-    let mut at = range.start;
-    while at < range.end {
-        let n = u32::try_from(range.end - at).unwrap_or(u32::MAX);
-        ranges.push(SeqRange { first: Seq::new(priority, at), n });
-        at += u64::from(n);
-    }
-}
-
-/// Converts positions of a level to one [`SeqRange`]. The range must be shorter than 2^32.
-fn seq_range(priority: u8, range: &Range<u64>) -> SeqRange {
-    SeqRange { first: Seq::new(priority, range.start), n: (range.end - range.start) as u32 }
-}
-
-/// Returns the number of positions in `ranges`.
-fn n_in(ranges: &[SeqRange]) -> u64 {
-    ranges.iter().map(|range| u64::from(range.n)).sum()
-}

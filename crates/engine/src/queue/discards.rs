@@ -5,10 +5,10 @@
 use crate::block::Block;
 use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::SeqRange;
-use crate::queue::mishaps::Mishaps;
-use crate::queue::positions;
+use crate::queue::ranges::positions;
 use crate::queue::stats::Discarded;
 use crate::queue::storage::messages::Messages;
+use crate::queue::troubles::Mishaps;
 use std::ops::Range;
 
 #[derive(Debug, Default)]

@@ -7,8 +7,8 @@ use crate::drops::Dropped;
 use crate::exchange::delay::DueMessage;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId};
 use crate::queue::latency::LatencySample;
-use crate::queue::storage::checkpoint::ChunkId;
 use crate::queue::storage::ops::LoggedOp;
+use crate::queue::storage::stored::ChunkId;
 use smallvec::SmallVec;
 
 pub use crate::renamed::effects::*;

@@ -3,8 +3,8 @@
 //! Only one message is tracked at a time. Its sample is weighted by the number of deliveries since
 //! the previous sample, so no per-message state is needed. Hot path: one comparison per range.
 
-use super::Effects;
 use crate::ids::{Seq, SeqRange};
+use crate::queue::effects::Effects;
 use crate::time::Timestamp;
 
 pub use crate::renamed::latency::*;

@@ -6,7 +6,6 @@ use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::queue::Queue;
-use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::legacy;
 use crate::queue::storage::ops::encode::{
     CommitRecordReader, LoggedChunk, WrittenBodies, read_ops, read_ops_from, write_group,
@@ -16,6 +15,7 @@ use crate::queue::storage::ops::{
     AckRanges, DiskFootprint, DropReason, EmittedOp, OpIndex, QueueOp, ReturnCause,
 };
 use crate::queue::storage::recovery::Recovery;
+use crate::queue::storage::stored::SeenKey;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::wire::Corrupt;

@@ -1,6 +1,6 @@
 //! Routes the dead letters of a stream's groups, each until all its targets have confirmed it.
 
-use leveret_engine::queue::features::stream::{GroupLetter, GroupLetterAnswer};
+use leveret_engine::queue::{GroupLetter, GroupLetterAnswer};
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{Block, QueueMeta, Seq};
 use leveret_frontend::Screening;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
-use leveret_engine::queue::features::stream::GroupLetter;
+use leveret_engine::queue::GroupLetter;
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::{
     Block, ChannelKey, Confirm, ConnectionId, ConsumerId, DeadLetter, Effects, QueueId, Timestamp,

@@ -2,9 +2,9 @@
 
 use super::Queue;
 use crate::queue::delivery::consumers::ConsumerSpec;
+use crate::queue::delivery::work::limits::{Backlog, n_to_free};
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
-use crate::queue::features::limits::{Backlog, n_to_free};
 use crate::queue::stats::Amount;
 use crate::queue::storage::ops::Persistence;
 use crate::settings::{DeadLetterStrategy, EffectiveSettings, Overflow, QueueKind, QueueSettings};

@@ -3,20 +3,22 @@
 use super::Queue;
 use crate::error::{BrokerError, ResourceName};
 use crate::ids::ConsumerId;
-use crate::queue::delivery::assign::{Assignment, SCAN};
 use crate::queue::delivery::consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::failover::Resumed;
-use crate::queue::delivery::{assign, in_order, resting, take};
+use crate::queue::delivery::reader::Reader;
+use crate::queue::delivery::resting;
+use crate::queue::delivery::stream::readers::Readers;
+use crate::queue::delivery::work::assign::{Assignment, SCAN};
+use crate::queue::delivery::work::{assign, in_order};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::expiry;
 use crate::queue::features::last_use::LastUse;
-use crate::queue::features::stream::{Reader, Readers};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, OpIndex, QueueOp};
-use crate::queue::storage::paging;
+use crate::queue::storage::{loads, paging, take};
 use crate::time::Timestamp;
 use crate::view::holders::REST_UNTIL_SETTLED;
 use leveret_model::behaviour::Behaviour;
@@ -276,7 +278,7 @@ impl Queue {
         let (no_ack, counts) = (consumer.spec.no_ack, self.settings.counts_deliveries);
         let mut done = AckRanges::new();
         while let Some((delivery, amount)) =
-            take::next_assigned(consumer, &self.messages, counts, left)
+            assign::next_assigned(consumer, &self.messages, counts, left)
         {
             let range = delivery.range();
             self.stats.count_delivery(amount.n, no_ack, delivery.redelivered);
@@ -458,7 +460,7 @@ impl Queue {
             if self.disk.is_short_of_memory() {
                 self.messages[at].request_chunks(head.start, 1, &mut fx.loads);
             } else {
-                paging::load_from(&mut self.messages[at], head.start, fx);
+                loads::load_from(&mut self.messages[at], head.start, fx);
             }
             return ControlFlow::Break(None);
         };

@@ -5,17 +5,18 @@ use super::Queue;
 use crate::block::Block;
 use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::{Seq, SeqRange};
+use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
-use crate::queue::delivery::hold::Chosen;
+use crate::queue::delivery::work::hold::Chosen;
+use crate::queue::delivery::work::limits::Cut;
 use crate::queue::effects::Effects;
-use crate::queue::features::limits::Cut;
 use crate::queue::features::{expiry, steps, stream};
+use crate::queue::ranges::{n_in, push_seq_ranges};
 use crate::queue::storage::disk::waiting_parts;
 use crate::queue::storage::level::Level;
+use crate::queue::storage::loads;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::queue::storage::ops::{DropReason, QueueOp};
-use crate::queue::storage::paging;
-use crate::queue::{deaths, n_in, push_seq_ranges};
 use crate::record::sections::SectionKind;
 use crate::settings::{DeadLetterStrategy, Overflow};
 use crate::time::Timestamp;
@@ -282,7 +283,7 @@ impl Queue {
                 && !is_parked_unread
                 && self.messages[at].needs_load(range.start)
             {
-                return paging::load_from(&mut self.messages[at], range.start, fx);
+                return loads::load_from(&mut self.messages[at], range.start, fx);
             }
             if self.is_step_full(fx) {
                 self.has_excess = true;

@@ -3,20 +3,20 @@
 use super::Queue;
 use crate::error::BrokerError;
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
-use crate::queue::delivery::claims::Holder;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::failover;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
-use crate::queue::delivery::settle::{Settle, Settlement};
+use crate::queue::delivery::work::claims::Holder;
+use crate::queue::delivery::work::groups::sessions::Sessions;
 use crate::queue::effects::Effects;
-use crate::queue::features::groups::sessions::Sessions;
-use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::last_use::LastUse;
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::queue::storage::ops::{LogMode, OpIndex, Visibility};
+use crate::queue::{Settle, Settlement};
 use crate::time::Timestamp;
 use std::sync::Arc;
 

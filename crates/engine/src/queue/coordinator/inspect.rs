@@ -4,21 +4,21 @@ use super::Queue;
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{ConsumerId, Seq, SeqRange};
+use crate::queue::ConsumerView;
 use crate::queue::delivery::consumers::Consumer;
-use crate::queue::delivery::peek;
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream;
+use crate::queue::ranges::push_seq_ranges;
 use crate::queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::{DropReason, ReturnCounts};
-use crate::queue::storage::slice;
 use crate::queue::storage::slice::Slice;
-use crate::queue::{ConsumerView, push_seq_ranges};
+use crate::queue::storage::{peek, slice};
 #[cfg(test)]
 use crate::queue::{
-    delivery::consumers::Consumers, features::groups::Groups, storage::messages::Messages,
+    delivery::consumers::Consumers, delivery::work::groups::Groups, storage::messages::Messages,
 };
 use crate::record::Record;
 use crate::time::Timestamp;

@@ -7,7 +7,8 @@ use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
 use crate::queue::features::expiry::expired_by;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::messages::transition::{Parking, Transition};
+use crate::queue::storage::marks::Parking;
+use crate::queue::storage::messages::transition::Transition;
 use crate::queue::storage::ops::{
     DiskFootprint, DropReason, EmittedOp, LogMode, OpIndex, QueueOp, Visibility,
 };

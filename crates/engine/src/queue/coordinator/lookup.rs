@@ -11,16 +11,18 @@ use crate::amendment::Amendment;
 use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::limits::LOCK_BYTES_MAX;
-use crate::queue::delivery::numbered::{self, Shown, position};
+use crate::queue::deaths;
+use crate::queue::delivery::work::lookups::{LEVEL, Lock};
+use crate::queue::delivery::work::numbered::{Shown, position};
+use crate::queue::delivery::work::{lookups, numbered};
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
-use crate::queue::features::lookups::{self, LEVEL, Lock};
 use crate::queue::lookup::{
     DeferredSettlement, Demand, FIRST_ID, Found, Lookup, LookupError, Progress, State,
 };
+use crate::queue::ranges::n_in;
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
-use crate::queue::{deaths, n_in};
 use crate::time::Timestamp;
 use leveret_model::behaviour::Behaviour;
 use std::collections::BTreeSet;

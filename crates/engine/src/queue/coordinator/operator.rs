@@ -3,8 +3,8 @@
 use super::Queue;
 use crate::drops::DropCause;
 use crate::ids::Seq;
+use crate::queue::Settle;
 use crate::queue::delivery::resting;
-use crate::queue::delivery::settle::Settle;
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
 use crate::record::Record;

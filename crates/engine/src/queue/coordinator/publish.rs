@@ -15,7 +15,7 @@ use crate::queue::effects::{
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::repeats::Verdict;
-use crate::queue::features::{delays, lookups, priorities};
+use crate::queue::features::{delays, priorities, schedules};
 use crate::queue::lookup::Demand;
 use crate::queue::stats::Amount;
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
@@ -282,7 +282,7 @@ impl Queue {
         }
         let mut is_full_of_scheduled = false;
         if self.schedules_messages() {
-            let n = lookups::start_ttls(&mut block, self.settings.message_ttl, now);
+            let n = schedules::start_ttls(&mut block, self.settings.message_ttl, now);
             is_full_of_scheduled = self.is_full_of_scheduled(n);
         } else if let Some(ttl) = self.settings.message_ttl {
             block.limit_expiry(now.plus(ttl));
@@ -504,8 +504,8 @@ impl Queue {
             .window()
             .and_then(|seen| seen.keys_op(&self.identity.name, first, &block, now));
         let delays = if self.schedules_messages() && self.format >= QueueFormat::V2 {
-            block = lookups::stamped(&block, now);
-            Some(lookups::delays(first, &block, 0..block.len(), now))
+            block = schedules::stamped(&block, now);
+            Some(schedules::delays(first, &block, 0..block.len(), now))
         } else {
             self.settings.delays_for.as_ref().map(|_| delays::published(first, &block, now))
         };

@@ -8,13 +8,15 @@ use crate::ids::{ConsumerId, SeqRange};
 use crate::queue::delivery::consumers::{ConsumerSpec, Consumers, HandOver};
 use crate::queue::delivery::failover;
 use crate::queue::delivery::failover::Resumed;
-use crate::queue::delivery::settle::{Settle, Settlement};
+use crate::queue::delivery::reader::Reader;
+use crate::queue::delivery::stream::groups::letters::{GroupLetter, GroupLetterAnswer};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::stream::references::{Action, StoredOffset};
-use crate::queue::features::stream::{GroupLetter, GroupLetterAnswer, LEVEL, Reader, StreamOffset};
+use crate::queue::features::stream::{LEVEL, StreamOffset};
 use crate::queue::membership::{GroupIncident, Membership, Mode, Standing};
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::tracking::{Reference, Start, StreamError};
+use crate::queue::{Settle, Settlement};
 use crate::time::Timestamp;
 
 #[doc(hidden)]

@@ -9,12 +9,12 @@
 use super::Queue;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
-use crate::queue::storage::checkpoint::{Checkpoint, ChunkId};
+use crate::queue::ranges::{positions, seq_range};
 use crate::queue::storage::chunk::ChunkState;
 use crate::queue::storage::excerpt::{Assembled, Excerpt};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::DropReason;
-use crate::queue::{positions, seq_range};
+use crate::queue::storage::stored::{Checkpoint, ChunkId};
 use crate::time::Timestamp;
 use std::sync::Arc;
 

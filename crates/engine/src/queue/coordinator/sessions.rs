@@ -3,13 +3,13 @@
 use super::{Attempt, Queue};
 use crate::error::{BrokerError, ResourceName};
 use crate::ids::{ChannelKey, ConsumerId};
-use crate::queue::delivery::assign;
 use crate::queue::delivery::consumers::{ConsumerSpec, Consumers};
+use crate::queue::delivery::work::assign;
+use crate::queue::delivery::work::groups::sessions::Sessions;
+use crate::queue::delivery::work::groups::sessions::updates::StateUpdates;
 use crate::queue::effects::{Effects, PublishBatch};
 use crate::queue::features::deduplication::part_of;
-use crate::queue::features::groups::sessions::Sessions;
-use crate::queue::features::groups::sessions::states::StateChange;
-use crate::queue::features::groups::sessions::updates::StateUpdates;
+use crate::queue::features::session_states::StateChange;
 use crate::queue::lookup::{Found, Progress};
 use crate::queue::storage::messages::transition::Transition;
 use crate::queue::storage::ops::QueueOp;

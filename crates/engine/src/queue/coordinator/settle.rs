@@ -5,12 +5,14 @@ use crate::amendment::{AmendError, Amendment};
 use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::Consumers;
-use crate::queue::delivery::settle::{Fate, ReturnRules, Settle, Settlement, next_run};
+use crate::queue::delivery::work::annotations;
+use crate::queue::delivery::work::returns::{Fate, ReturnRules, next_run};
 use crate::queue::effects::Effects;
-use crate::queue::features::{annotations, delays};
-use crate::queue::positions;
+use crate::queue::features::delays;
+use crate::queue::ranges::positions;
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
+use crate::queue::{Settle, Settlement};
 use crate::time::Timestamp;
 use std::ops::Range;
 

@@ -7,7 +7,7 @@ use crate::ids::SeqRange;
 use crate::queue::effects::Effects;
 use crate::queue::features::delays;
 use crate::queue::storage::checkpoint::{
-    Checkpoint, Checkpointer, ChunkId, DetachedBodies, StateSources, note_logged_chunk,
+    Checkpointer, DetachedBodies, StateSources, note_logged_chunk,
 };
 use crate::queue::storage::disk::entry_cost;
 use crate::queue::storage::level::Level;
@@ -17,6 +17,7 @@ use crate::queue::storage::paging::{PagedOut, Pager};
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::storage::sparse;
 use crate::queue::storage::sparse::DiskSurvey;
+use crate::queue::storage::stored::{Checkpoint, ChunkId};
 use crate::time::Timestamp;
 use bytes::Bytes;
 use std::ops::Range;

@@ -6,13 +6,13 @@
 //! until its turn comes with a message that it cannot accept; in a quorum queue it loses its place
 //! at once.
 
-mod consumer;
+pub(in crate::queue) mod consumer;
 mod pace;
 
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::grant::Watch;
-use crate::queue::features::stream::Reader;
-use crate::queue::positions;
+use crate::queue::delivery::reader::Reader;
+use crate::queue::ranges::positions;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
 use std::cmp::Reverse;

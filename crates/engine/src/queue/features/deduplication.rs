@@ -17,8 +17,8 @@ use crate::limits::SEEN_KEYS_MAX;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::effects::ConfirmRun;
-use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
+use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::{OpIndex, QueueOp};
 use crate::settings::Deduplication;
 use crate::time::Timestamp;
@@ -29,22 +29,13 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
+pub use crate::queue::storage::stored::SeenKey;
+
 /// Keys per op when the window is repeated: about 200 KiB, which fits one replication message.
 const REPEATED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
 
 /// The most expired keys that are removed per publish batch. It exceeds the keys of a batch.
 const FORGOTTEN_KEYS_MAX: usize = 16_384;
-
-/// A remembered deduplication key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeenKey {
-    /// The position of the message that carried it.
-    pub at: Seq,
-    /// A digest of the header's value.
-    pub key: [u8; 16],
-    /// When the key expires; the maximum timestamp if the window has no TTL.
-    pub until: Timestamp,
-}
 
 /// The deduplication keys that a queue remembers.
 #[derive(Debug)]

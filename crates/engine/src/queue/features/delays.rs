@@ -6,7 +6,7 @@ use crate::exchange::delay::delay_of;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
 use crate::queue::lookup::DEFERRED;
-use crate::queue::seq_range;
+use crate::queue::ranges::seq_range;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::QueueOp;
 use crate::time::Timestamp;

@@ -2,8 +2,9 @@
 
 use crate::block::Block;
 use crate::queue::effects::Effects;
-use crate::queue::storage::level::{Level, Piece};
-use crate::queue::storage::paging;
+use crate::queue::storage::level::Level;
+use crate::queue::storage::loads;
+use crate::queue::storage::slot::Piece;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -62,7 +63,7 @@ pub(in crate::queue) fn expired_head(
     let head = level.visible_head()?;
     let Some(piece) = level.piece(head.clone()) else {
         if level.slot(head.start)?.paged_out_expiry().is_some_and(|expires| expires <= now) {
-            paging::load_from(level, head.start, fx);
+            loads::load_from(level, head.start, fx);
         }
         return None;
     };

@@ -1,7 +1,7 @@
 //! Numbers the messages that leave a queue for others, so that their targets recognise
 //! [repeats](super::repeats) and know when to forget them.
 
-use crate::queue::storage::log::OpLog;
+use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::OpIndex;
 use crate::record::send_id::MoveNumber;
 use crate::seq::RangeSet;

@@ -21,13 +21,13 @@ use crate::limits::{DELAYED_MESSAGES_MAX, LETTER_GRANT_BATCH_BYTES};
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::lookup::DEFERRED;
+use crate::queue::ranges::{positions, push_seq_ranges};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Finished, Level};
-use crate::queue::storage::log::OpLog;
+use crate::queue::storage::marks::Parking;
 use crate::queue::storage::messages::Messages;
-use crate::queue::storage::messages::transition::Parking;
+use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::DropReason;
-use crate::queue::{positions, push_seq_ranges};
 use crate::record::send_id::MoveNumber;
 use crate::seq::RangeSet;
 use crate::settings::QueueSettings;

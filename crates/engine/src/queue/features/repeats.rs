@@ -10,11 +10,11 @@
 
 use crate::block::Block;
 use crate::limits::{MOVE_ID_MS, SEND_ID_MS, SEND_IDS_MAX};
-use crate::queue::storage::ops::OpIndex;
 use crate::record::send_id::SendId;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 use foldhash::HashSet;
+use leveret_model::queue::OpIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The approximate memory of a run in the three trees, in bytes.

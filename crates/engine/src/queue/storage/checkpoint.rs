@@ -33,13 +33,14 @@ use crate::format::QueueFormat;
 use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
-use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::features::stream;
 use crate::queue::features::stream::Stream;
 use crate::queue::storage::legacy;
 use crate::queue::storage::legacy::FoldedParts;
+use crate::queue::storage::stored::SeenKey;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
@@ -48,6 +49,7 @@ use parts::Parts;
 use std::ops::Range;
 
 pub use super::chunk::{check_chunk, cut_chunk};
+pub use super::stored::{Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta, StoredChunk};
 pub use crate::renamed::checkpoint::*;
 
 /// The format version, stored in the first byte.
@@ -66,87 +68,6 @@ const VERSION_PARTS: u8 = 5;
 enum ChunkScope {
     Own,
     AnyReplica,
-}
-
-/// The key of a chunk within its queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ChunkId {
-    /// The position of the chunk's first record.
-    pub first: Seq,
-    /// The number of the group commit that wrote the chunk.
-    pub gcn: u64,
-}
-
-/// A chunk's descriptor, available without reading the chunk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ChunkMeta {
-    /// The number of messages when the chunk was written.
-    pub n: u32,
-    /// The position after the last record, as an index within the priority.
-    pub end: u64,
-    /// The total size of the bodies, in bytes.
-    pub bytes: u64,
-    /// The earliest expiry, in milliseconds since the Unix epoch; 0 means never.
-    pub min_expiry: u64,
-    /// The arrival time of the first message, in milliseconds since the Unix epoch.
-    pub first_at: u64,
-    /// [`Self::TRANSIENT`] or 0.
-    pub flags: u8,
-}
-
-impl ChunkMeta {
-    /// The chunk holds only transient messages. Recovery discards it, unless the queue has become
-    /// replicated since it was written.
-    pub const TRANSIENT: u8 = 1;
-}
-
-/// A chunk to write. The number of the group commit that writes it completes its key.
-#[derive(Clone, Debug)]
-pub struct StoredChunk {
-    /// The position of the chunk's first record.
-    pub first: Seq,
-    /// The descriptor stored with the chunk.
-    pub meta: ChunkMeta,
-    /// The chunk's content.
-    pub data: ChunkBytes,
-}
-
-/// The content of a chunk to write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChunkBytes {
-    /// Newly encoded bytes.
-    New(Vec<u8>),
-    /// Bytes that a commit record already holds.
-    InRecord(ChunkLocation),
-}
-
-/// The location of a chunk's bytes within a commit record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChunkLocation {
-    /// The number of the group commit that wrote the commit record.
-    pub gcn: u64,
-    /// The offset within the commit record.
-    pub at: u32,
-    /// The length in bytes.
-    pub len: u32,
-    /// The offset and length of the shared bodies that complete the chunk, if the commit record
-    /// stores them separately.
-    pub bodies: Option<(u32, u32)>,
-}
-
-/// The writes and deletions that checkpoint a queue. They must form one atomic batch.
-#[derive(Clone, Debug, Default)]
-pub struct Checkpoint {
-    /// The checkpoint's sequence number, for [`Queue::checkpoint_stored`].
-    pub number: u64,
-    /// The encoded state, which replaces that of the previous checkpoint.
-    pub state: Vec<u8>,
-    /// Chunks to write.
-    pub chunks: Vec<StoredChunk>,
-    /// Chunks to delete.
-    pub dropped: Vec<ChunkId>,
-    /// The last op that is obsolete once the batch is written. Later ops are still needed.
-    pub retires: OpIndex,
 }
 
 /// The shared bodies that complete the data of a checkpoint's chunks, in the order of the chunks.

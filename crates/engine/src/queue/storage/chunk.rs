@@ -5,13 +5,12 @@
 //! The queue's checkpoint lists which of them survive a restart.
 
 use super::arrival::Arrival;
-use super::checkpoint::{ChunkBytes, ChunkMeta, StoredChunk};
-use super::ops::encode::checked_range;
 use super::slot::{Durability, Slot};
 use super::usage::{ChunkUsage, Stage};
 use crate::block::Block;
 use crate::format::QueueFormat;
-use crate::ids::Seq;
+use crate::ids::{Seq, SeqRange};
+use crate::queue::storage::stored::{ChunkBytes, ChunkMeta, StoredChunk};
 use crate::record;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
@@ -399,4 +398,16 @@ fn transient_bits(block: &Block) -> Box<[u64]> {
         bits[record as usize / 64] |= 1 << (record % 64);
     }
     bits
+}
+
+/// Builds a range after checking that its positions fit the index bits.
+pub(in crate::queue) fn checked_range(
+    reader: &Reader<'_>,
+    level: u8,
+    first: u64,
+    n: u32,
+) -> Result<SeqRange, Corrupt> {
+    let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
+    end.ok_or_else(|| reader.corrupt("position out of range"))?;
+    Ok(SeqRange { first: Seq::new(level, first), n })
 }

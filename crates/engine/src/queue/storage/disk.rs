@@ -4,7 +4,6 @@
 //! the live parts of chunks. The total cost is linear only if each checkpoint waits until it frees
 //! at least as many bytes as it costs.
 
-use super::checkpoint::Checkpoint;
 use super::chunk::CHUNK_BYTES_MIN;
 use super::level::Level;
 use super::messages::Messages;
@@ -12,13 +11,15 @@ use super::ops::DropReason;
 use crate::ids::{Seq, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::deaths::{self, DeadLetterRoute};
+use crate::queue::deaths;
+use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::features::deduplication::DeduplicationWindow;
-use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::features::stream::Stream;
-use crate::queue::positions;
+use crate::queue::ranges::positions;
+use crate::queue::storage::stored::Checkpoint;
 use crate::settings::QueueSettings;
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -9,7 +9,7 @@ use super::slot::Slot;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::positions;
+use crate::queue::ranges::positions;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};

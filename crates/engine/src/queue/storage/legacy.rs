@@ -19,9 +19,9 @@
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
-use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::checkpoint::parts::{Parts, StoredSegment, StoredSegments};
 use crate::queue::storage::ops::{QueueOp, ReturnCounts};
+use crate::queue::storage::stored::SeenKey;
 use crate::time::Timestamp;
 
 /// The newest checkpoint version without parts.

@@ -23,7 +23,7 @@ use crate::queue::stats::Amount;
 use crate::queue::storage::arrival::Arrival;
 use crate::queue::storage::marks::Marks;
 use crate::queue::storage::ops::{DiskFootprint, DropReason};
-use crate::queue::storage::slot::Slot;
+use crate::queue::storage::slot::{Piece, Slot};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -82,31 +82,6 @@ pub(in crate::queue) struct Finished {
     pub(in crate::queue) delayed: Amount,
     /// The on-disk footprint of the messages.
     pub(in crate::queue) footprint: DiskFootprint,
-}
-
-/// A run of records within one slot.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::queue) struct Piece<'a> {
-    pub(in crate::queue) block: &'a Arc<Block>,
-    /// The position of the first record.
-    pub(in crate::queue) start: u64,
-    /// The index of the first record in the block.
-    pub(in crate::queue) first: u32,
-    pub(in crate::queue) n: u32,
-}
-
-impl Piece<'_> {
-    pub(in crate::queue) fn records(&self) -> Range<u32> {
-        self.first..self.first + self.n
-    }
-
-    pub(in crate::queue) fn positions(&self) -> Range<u64> {
-        self.start..self.start + u64::from(self.n)
-    }
-
-    pub(in crate::queue) fn amount(&self) -> Amount {
-        Amount { n: u64::from(self.n), bytes: self.block.body_bytes(self.records()) }
-    }
 }
 
 impl Level {

@@ -294,3 +294,12 @@ impl Marks {
         self.returns.iter().map(|(at, returns)| (*at, *returns))
     }
 }
+
+/// The kind of a parked message.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::queue) enum Parking {
+    /// A dead letter that its targets have yet to confirm.
+    Dead(DropReason),
+    /// A message that waits for this time.
+    Until(Timestamp),
+}

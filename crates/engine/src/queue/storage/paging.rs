@@ -3,7 +3,7 @@
 //!
 //! *Invariant:* messages that are assigned to a consumer and not yet taken are in memory.
 
-use super::checkpoint::{Checkpoint, Checkpointer};
+use super::checkpoint::Checkpointer;
 use super::level::Level;
 use super::slot::Slot;
 use super::sparse;
@@ -11,20 +11,15 @@ use crate::limits::LARGE_BLOCK_BYTES;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::delivery::consumers::Consumers;
+use crate::queue::delivery::stream::readers;
+use crate::queue::delivery::work::groups::Groups;
 use crate::queue::effects::Effects;
-use crate::queue::features::groups::Groups;
 use crate::queue::features::parked::Parked;
-use crate::queue::features::stream;
+use crate::queue::storage::loads::{READ_AHEAD, load_from};
+use crate::queue::storage::stored::Checkpoint;
 use crate::settings::QueueSettings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-
-/// The number of chunks after the head that are loaded before they are needed.
-pub(in crate::queue) const READ_AHEAD: usize = 3;
-
-/// The body bytes at the head beyond which nothing is read ahead, so that a queue of very large
-/// messages loads one at a time.
-const READ_AHEAD_BYTES: u64 = 4 << 20;
 
 /// The result of [`Queue::page_out`].
 #[derive(Debug, Default)]
@@ -217,7 +212,7 @@ impl Pager<'_> {
             let is_short = self.checkpointer.disk.is_short_of_memory();
             let readers = self.consumers.into_iter().flat_map(Consumers::all);
             let readers = readers.filter(|reader| !is_short || reader.room() > 0);
-            return stream::near_readers(messages, readers, n);
+            return readers::near_readers(messages, readers, n);
         }
         let n_heads = if self.settings.quorum_consumers { messages.len() } else { 1 };
         let heads = messages.iter().enumerate();
@@ -273,17 +268,6 @@ impl Pager<'_> {
     fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
         self.checkpointer.messages.evict(at, first, self.parked)
     }
-}
-
-/// Requests the block at `position` and the read-ahead after it.
-pub(in crate::queue) fn load_from(level: &mut Level, position: u64, fx: &mut Effects) {
-    let mut bytes = 0;
-    let ahead = level.slots_from(position).take(READ_AHEAD).take_while(|slot| {
-        bytes += slot.amount(&slot.positions()).bytes;
-        bytes < READ_AHEAD_BYTES
-    });
-    let n = 1 + ahead.count();
-    level.request_chunks(position, n, &mut fx.loads);
 }
 
 /// Requests the paged-out blocks near the head, or at the end of the groups' look-ahead.

@@ -4,7 +4,7 @@
 //! lists which messages are still live.
 
 use super::checkpoint::parts::{Parts, StoredSegments};
-use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
+use super::checkpoint::{Entry, State, read_state};
 use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
@@ -18,13 +18,14 @@ use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
-use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::features::stream::references::References;
 use crate::queue::features::stream::{Batch, Segments};
-use crate::queue::positions;
+use crate::queue::ranges::positions;
+use crate::queue::storage::stored::{ChunkId, ChunkMeta, SeenKey};
 use crate::seq::RangeSet;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;

@@ -3,7 +3,6 @@
 //! Taking a [`Slice`] is the only step under the queue's lock. The reader of a paged-out block
 //! decodes a private copy of its chunk, so the queue loads and evicts nothing on its behalf.
 
-use super::checkpoint::ChunkId;
 use super::chunk::read_chunk;
 use super::level::Level;
 use super::ops::ReturnCounts;
@@ -12,6 +11,7 @@ use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::features::parked::Parked;
+use crate::queue::storage::stored::ChunkId;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};

@@ -5,10 +5,9 @@
 
 use crate::block::Block;
 use crate::queue::stats::Amount;
-use crate::queue::storage::checkpoint::ChunkLocation;
 use crate::queue::storage::chunk::{ChunkRef, ChunkState};
-use crate::queue::storage::level::Piece;
 use crate::queue::storage::ops::DiskFootprint;
+use crate::queue::storage::stored::ChunkLocation;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -323,5 +322,30 @@ fn push_part(parts: &mut Vec<Range<u64>>, part: Range<u64>) {
     match parts.last_mut() {
         Some(last) if last.end == part.start => last.end = part.end,
         _ => parts.push(part),
+    }
+}
+
+/// A run of records within one slot.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::queue) struct Piece<'a> {
+    pub(in crate::queue) block: &'a Arc<Block>,
+    /// The position of the first record.
+    pub(in crate::queue) start: u64,
+    /// The index of the first record in the block.
+    pub(in crate::queue) first: u32,
+    pub(in crate::queue) n: u32,
+}
+
+impl Piece<'_> {
+    pub(in crate::queue) fn records(&self) -> Range<u32> {
+        self.first..self.first + self.n
+    }
+
+    pub(in crate::queue) fn positions(&self) -> Range<u64> {
+        self.start..self.start + u64::from(self.n)
+    }
+
+    pub(in crate::queue) fn amount(&self) -> Amount {
+        Amount { n: u64::from(self.n), bytes: self.block.body_bytes(self.records()) }
     }
 }

@@ -9,12 +9,12 @@
 //! survey_disk ──▶ load_sparse_chunks ──▶ chunk_loaded ──▶ rewrite_sparse_chunks
 //! ```
 
-use super::checkpoint::ChunkId;
 use super::level::Level;
 use super::slot::{Durability, Slot};
 use super::usage::Stage;
 #[cfg(doc)]
 use crate::queue::Queue;
+use crate::queue::storage::stored::ChunkId;
 use crate::settings::QueueSettings;
 use std::ops::Range;
 

@@ -2,10 +2,10 @@
 
 use super::support::{Bench, spec};
 use crate::ids::ConsumerId;
+use crate::queue::Settlement;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::failover::ConsumerWait;
-use crate::queue::delivery::settle::Settlement;
 use crate::settings::{DelayedRetry, QueueSettings, RetryKind};
 use std::sync::Arc;
 

@@ -6,12 +6,10 @@ use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::effects::Effects;
-use crate::queue::storage::checkpoint::{
-    Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta,
-};
 use crate::queue::storage::ops::encode::{LoggedChunk, read_ops, write_group};
 use crate::queue::storage::ops::{EmittedOp, LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
+use crate::queue::storage::stored::{Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Writes a queue's history as the lines of a golden file, and recovers a queue from those lines.
 
-use crate::queue::storage::checkpoint::ChunkBytes;
 use crate::queue::storage::ops::encode::{read_ops, write_group};
+use crate::queue::storage::stored::ChunkBytes;
 use crate::queue::tests::golden::Golden;
 use crate::queue::tests::support::{Bench, queue_in};
 use crate::{

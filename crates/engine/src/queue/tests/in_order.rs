@@ -3,8 +3,8 @@
 use super::support::{ALL, Bench, channel, signed_numbers, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
-use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::Delivery;
+use crate::queue::{Settle, Settlement};
 use crate::settings::QueueSettings;
 
 fn two_on_a_channel(prefetch: u16) -> Bench {

@@ -4,11 +4,10 @@
 use super::disk::Disk;
 use super::support::{Draft, assigned_ranges, batch, number_of, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::queue::Queue;
-use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, Effects};
-use crate::queue::storage::checkpoint::ChunkId;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
+use crate::queue::storage::stored::ChunkId;
+use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use proptest::prelude::*;

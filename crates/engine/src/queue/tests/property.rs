@@ -12,11 +12,11 @@ use super::support::{
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::HandOver;
 use crate::queue::delivery::credit::ChannelCredit;
-use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, ConfirmOutcome, Delivery, Effects};
+use crate::queue::ranges::positions;
 use crate::queue::stats::Discarded;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, ReturnCounts, Visibility};
-use crate::queue::{Queue, positions};
+use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
 use proptest::prelude::*;

@@ -6,8 +6,7 @@ use super::support::{Bench, batch, dead_letter, drafts, number_of, spec};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::Settlement;
-use crate::queue::features::deduplication::SeenKey;
-use crate::queue::storage::checkpoint::{ChunkBytes, LevelState, read_state};
+use crate::queue::storage::checkpoint::{LevelState, read_state};
 use crate::queue::storage::chunk::read_chunk;
 use crate::queue::storage::ops::encode::{
     CommitRecordReader, WrittenBodies, decode_ops, decode_ops_from, encode_op, encode_ops,
@@ -17,6 +16,7 @@ use crate::queue::storage::ops::{
     DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, ReturnCause,
     ReturnCounts, Visibility,
 };
+use crate::queue::storage::stored::{ChunkBytes, SeenKey};
 use crate::record::{Body, NewRecord};
 use crate::settings::{DeadLetterStrategy, Deduplication, DelayedRetry, QueueSettings, RetryKind};
 use crate::time::Timestamp;

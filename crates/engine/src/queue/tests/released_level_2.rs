@@ -10,9 +10,8 @@ use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::features::deduplication::SeenKey;
-use crate::queue::features::groups::sessions::states::{SessionStates, StateChange};
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::session_states::{SessionStates, StateChange};
 use crate::queue::features::stream::references::{
     Action, References, StoredOffset, TrackingChange,
 };
@@ -22,6 +21,7 @@ use crate::queue::storage::ops::encode::{read_ops, write_op};
 use crate::queue::storage::ops::{
     DiskFootprint, DropReason, EmittedOp, OpIndex, QueueOp, ReturnCause,
 };
+use crate::queue::storage::stored::SeenKey;
 use crate::record::sections::{Section, SectionKind, Sections, SectionsBuf};
 use crate::record::sequence::PublisherNumber;
 use crate::record::{Body, NewRecord};

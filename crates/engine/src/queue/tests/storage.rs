@@ -4,11 +4,12 @@ use super::disk::{Disk, contents};
 use super::support::{ALL, Bench, Draft, batch, dead_letter, drafts, queue, signed_numbers, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Effects};
-use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta, State, read_state};
+use crate::queue::storage::checkpoint::{State, read_state};
 use crate::queue::storage::ops::{
     DropReason, LogMode, OpIndex, Persistence, QueueOp, ReturnCounts, Visibility,
 };
 use crate::queue::storage::recovery::Recovery;
+use crate::queue::storage::stored::{ChunkId, ChunkMeta};
 use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;

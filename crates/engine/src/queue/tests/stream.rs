@@ -99,7 +99,7 @@ impl Bench {
         filter: Option<StreamFilter>,
     ) {
         let read = StreamRead { from, filter: filter.map(Arc::new) };
-        let spec = crate::queue::ConsumerSpec { prefetch, read, ..spec(id) };
+        let spec = crate::ConsumerSpec { prefetch, read, ..spec(id) };
         self.queue.consume(spec, self.now, &mut self.fx).unwrap();
     }
 
@@ -453,7 +453,7 @@ fn filtering(values: &[Option<&str>], argument: &str, value: leveret_codec::Valu
     bench.sync();
     let filter = StreamFilter { values: vec![b"a".to_vec()], unfiltered: false };
     let read = StreamRead { from: StreamOffset::First, filter: Some(Arc::new(filter)) };
-    let mut spec = crate::queue::ConsumerSpec { prefetch: 1000, read, ..spec(1) };
+    let mut spec = crate::ConsumerSpec { prefetch: 1000, read, ..spec(1) };
     spec.arguments.insert(argument, value);
     bench.queue.consume(spec, bench.now, &mut bench.fx).unwrap();
     bench

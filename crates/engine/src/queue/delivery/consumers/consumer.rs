@@ -4,11 +4,10 @@ use super::pace::Pace;
 use super::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS, ConsumerSpec};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
-use crate::queue::ConsumerView;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::grant::Grant;
+use crate::queue::delivery::reader::Reader;
 use crate::queue::effects::Effects;
-use crate::queue::features::stream::Reader;
 use crate::view::{ConsumerFlow, ConsumerState};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -316,4 +315,15 @@ impl From<Assigned> for SeqRange {
     fn from(assigned: Assigned) -> Self {
         Self { first: assigned.first, n: assigned.n }
     }
+}
+
+/// A read-only view of a consumer, for management.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerView<'a> {
+    /// The parameters of its `basic.consume`.
+    pub spec: &'a ConsumerSpec,
+    /// Whether it may receive messages, that is, it is not waiting behind a single active consumer.
+    pub active: bool,
+    /// The number of its unacknowledged messages.
+    pub unacked: u32,
 }

@@ -16,7 +16,7 @@ use crate::limits::{
 };
 use crate::queue::features::moves::Serials;
 use crate::queue::stats::Amount;
-use crate::queue::storage::log::OpLog;
+use crate::queue::storage::op_log::OpLog;
 use crate::record::send_id::MoveNumber;
 use crate::time::Timestamp;
 use smallvec::SmallVec;

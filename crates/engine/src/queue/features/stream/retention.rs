@@ -40,7 +40,7 @@ pub(in crate::queue) struct Segments {
 }
 
 impl Segments {
-    pub(super) fn last_batch(&self) -> u64 {
+    pub(in crate::queue) fn last_batch(&self) -> u64 {
         self.last_batch
     }
 

@@ -14,8 +14,8 @@
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
-use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::{IdKind, Repeats};
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::features::stream::references::References;
 use crate::queue::storage::ops::encode::{
     read_amended, read_message_reason, write_amended, write_message_reason,

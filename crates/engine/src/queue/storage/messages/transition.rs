@@ -14,18 +14,18 @@
 
 use super::Messages;
 use crate::ids::SeqRange;
-use crate::queue::delivery::requeued::RequeueOrder;
+use crate::queue::delivery::work::groups::Groups;
+use crate::queue::delivery::work::requeued::RequeueOrder;
 use crate::queue::features::deduplication::DeduplicationWindow;
-use crate::queue::features::groups::Groups;
 use crate::queue::features::parked::Parked;
 use crate::queue::latency::LatencySampler;
+use crate::queue::ranges::{positions, seq_range};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Finished, Level};
-use crate::queue::storage::log::OpLog;
-use crate::queue::storage::ops::{DiskFootprint, DropReason};
-use crate::queue::{positions, seq_range};
+use crate::queue::storage::marks::Parking;
+use crate::queue::storage::op_log::OpLog;
+use crate::queue::storage::ops::DiskFootprint;
 use crate::settings::QueueSettings;
-use crate::time::Timestamp;
 use std::ops::Range;
 
 /// A change of state, named by its result.
@@ -71,15 +71,6 @@ pub(in crate::queue) enum Return {
     Due,
     /// Like `Due`, for a scheduled message, which has not been delivered before.
     Scheduled,
-}
-
-/// The kind of a parked message.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::queue) enum Parking {
-    /// A dead letter that its targets have yet to confirm.
-    Dead(DropReason),
-    /// A message that waits for this time.
-    Until(Timestamp),
 }
 
 /// The parts that follow the state of messages.

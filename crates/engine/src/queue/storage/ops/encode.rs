@@ -30,10 +30,8 @@ mod tests;
 
 pub use crate::renamed::encode::*;
 pub use bodies::{CommitRecordReader, WrittenBodies};
-pub(in crate::queue) use decode::{
-    checked_range, read_amended, read_death, read_message_reason, read_seen,
-};
 pub use decode::{find_chunk, find_publish};
+pub(in crate::queue) use decode::{read_amended, read_death, read_message_reason, read_seen};
 #[doc(hidden)]
 pub use decode::{read_ops, read_ops_from, read_ops_sharing};
 
@@ -42,9 +40,9 @@ use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{write_chunk, write_chunk_head};
 use crate::queue::storage::legacy;
+use crate::queue::storage::stored::SeenKey;
 use crate::time::Timestamp;
 use crate::wire::put_varint;
 use elision::{Elision, push_part};

@@ -1,15 +1,12 @@
 //! Writes a queue's history as the lines of a golden file, and recovers a queue from those lines.
 
-use crate::queue::storage::checkpoint::ChunkBytes;
+use bytes::{Bytes};
+use crate::{Checkpoint, ChunkId, ChunkMeta, ConsumerSpec, Delivery, LogMode, OpIndex, Persistence, QueueFormat, QueueSettings, Recovery, Seq, Timestamp, Visibility, encode_ops};
 use crate::queue::storage::ops::encode::{read_ops, write_group};
-use crate::queue::tests::golden::Golden;
+use crate::queue::storage::stored::{ChunkBytes};
+use crate::queue::tests::golden::{Golden};
 use crate::queue::tests::support::{Bench, queue_in};
-use crate::{
-    Checkpoint, ChunkId, ChunkMeta, ConsumerSpec, Delivery, LogMode, OpIndex, Persistence,
-    QueueFormat, QueueSettings, Recovery, Seq, Timestamp, Visibility, encode_ops,
-};
-use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap};
 
 /// The time at which every history begins.
 pub(super) const START: Timestamp = Timestamp(1_700_000_000_000);

@@ -6,8 +6,9 @@ use crate::dead_letter::DeathReason;
 use crate::ids::QueueId;
 use crate::limits::DEAD_LETTER_RETRY_MS;
 use crate::queue::Settlement;
-use crate::queue::features::stream::GroupLetterAnswer::{
-    self, Accepted, AcceptedBy, Refused, Routed,
+use crate::queue::delivery::stream::groups::letters::GroupLetterAnswer;
+use crate::queue::delivery::stream::groups::letters::GroupLetterAnswer::{
+    Accepted, AcceptedBy, Refused, Routed,
 };
 use crate::queue::membership::{FailureRules, Membership};
 use crate::settings::DeadLetterTarget;

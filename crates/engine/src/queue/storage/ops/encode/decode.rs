@@ -8,12 +8,12 @@ use super::{
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::features::deduplication::SeenKey;
-use crate::queue::features::groups::sessions::states::StateChange;
+use crate::queue::features::session_states::StateChange;
 use crate::queue::features::stream::references::TrackingChange;
-use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
+use crate::queue::storage::chunk::{checked_range, read_chunk, read_chunk_head};
 use crate::queue::storage::legacy;
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause};
+use crate::queue::storage::stored::SeenKey;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
 use std::ops::Range;
@@ -281,16 +281,4 @@ fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Corrupt> {
     let (first, n) = (reader.varint()?, reader.varint_u32()?);
     let range = checked_range(reader, level, first, n)?;
     if range.n > 0 { Ok(range) } else { Err(reader.corrupt("empty range")) }
-}
-
-/// Builds a range after checking that its positions fit the index bits.
-pub(in crate::queue) fn checked_range(
-    reader: &Reader<'_>,
-    level: u8,
-    first: u64,
-    n: u32,
-) -> Result<SeqRange, Corrupt> {
-    let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
-    end.ok_or_else(|| reader.corrupt("position out of range"))?;
-    Ok(SeqRange { first: Seq::new(level, first), n })
 }

@@ -59,7 +59,7 @@ impl Elision {
     }
 
     fn done(&mut self, range: SeqRange) {
-        let positions = crate::queue::positions(range);
+        let positions = crate::queue::ranges::positions(range);
         let level = self.levels.iter_mut().find(|level| level.priority == range.first.level());
         if let Some(level) = level {
             level.done.insert(positions.start.max(level.from)..positions.end);

@@ -1,14 +1,13 @@
 //! Merges settlements, and holds the rules for a returned message. Hot path for acks.
 
 use crate::ids::QueueId;
-use crate::queue::features::annotations;
+use crate::queue::Settle;
+use crate::queue::delivery::work::annotations;
 use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::level::Level;
 use crate::settings::{DelayedRetry, QueueSettings, RetryKind};
 use crate::time::Timestamp;
 use std::ops::Range;
-
-pub use leveret_model::queue::{Settle, Settlement};
 
 /// Merges the first settlement with those that directly continue it. Returns the merged run and the
 /// remainder.

@@ -6,7 +6,7 @@
 // rabbitmq: seen with 4.3
 
 use crate::ids::SeqRange;
-use crate::queue::positions;
+use crate::queue::ranges::positions;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use std::collections::VecDeque;

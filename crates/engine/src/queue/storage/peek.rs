@@ -7,7 +7,7 @@ use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::storage::level::Level;
-use crate::queue::storage::paging;
+use crate::queue::storage::loads;
 
 /// Does the work of [`Queue::peek`].
 pub(in crate::queue) fn read(
@@ -25,7 +25,7 @@ pub(in crate::queue) fn read(
         let level = &levels[at];
         let priority = level.priority;
         let Some(piece) = level.piece(position..position + 1) else {
-            paging::load_from(&mut levels[at], position, fx);
+            loads::load_from(&mut levels[at], position, fx);
             return Some(Seq::new(priority, position));
         };
         // Skip holes, which occur in streams.

@@ -11,7 +11,7 @@
 //! ```
 
 use crate::ids::{Seq, SeqRange};
-use crate::queue::seq_range;
+use crate::queue::ranges::seq_range;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::seq::RangeSet;

@@ -9,24 +9,24 @@
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
 
-pub(super) mod letters;
+pub(in crate::queue) mod letters;
 mod progress;
 mod sharing;
 
 use crate::dead_letter::{DeathCount, DeathReason};
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
-use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Delivery, Effects};
 use crate::queue::features::stream::LEVEL;
 use crate::queue::identity::Identity;
 use crate::queue::membership::{
     FailureRules, GroupIncident, MemberNotice, Membership, Mode, Standing,
 };
+use crate::queue::ranges::{positions, push_seq_ranges};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::ReturnCause;
 use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
-use crate::queue::{deaths, positions, push_seq_ranges};
+use crate::queue::{Settle, Settlement, deaths};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use letters::{GroupLetter, GroupLetterAnswer, GroupLetters, Outcome};

@@ -2,8 +2,8 @@
 //! in assignment order, whichever consumer they are for.
 // spec: 4.7 content ordering
 
-use super::consumers::{Consumer, Consumers};
 use crate::ids::ConsumerId;
+use crate::queue::delivery::consumers::{Consumer, Consumers};
 use smallvec::SmallVec;
 
 /// Returns the number of messages assigned to all consumers on this consumer's channel.

@@ -5,12 +5,12 @@
 //! messages, because it could only make room for them by dropping newer ones.
 // rabbitmq: 4.3 also counts delayed retries with `drop-head`
 
-use super::parked::Parked;
 use crate::block::Block;
 use crate::queue::delivery::consumers::{Consumer, Consumers};
+use crate::queue::features::parked::Parked;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::log::OpLog;
+use crate::queue::storage::op_log::OpLog;
 use crate::settings::{Overflow, QueueSettings};
 use std::ops::Range;
 

@@ -7,7 +7,7 @@
 //! delivery that it settles.
 
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::queue::push_seq_ranges;
+use crate::queue::ranges::push_seq_ranges;
 use crate::queue::storage::level::Level;
 use crate::seq::RangeSet;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! When the states of a queue's sessions were set. The times are not stored, so a leader assumes
 //! the latest possible one for the states that it has inherited, and a listing misses none.
 
-use super::states::{SessionStates, StateChange};
 use crate::limits::SESSION_PAGE_MAX;
+use crate::queue::features::session_states::{SessionStates, StateChange};
 use crate::session::SessionId;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;

@@ -1,12 +1,13 @@
 //! Reads messages by their sequence numbers, whatever their state.
 
-use super::take;
 use crate::limits::{LOOKUP_MESSAGES_MAX, LOOKUP_STEP_MESSAGES, PEEK_BYTES_MAX};
+use crate::queue::delivery::work::lookups;
+use crate::queue::delivery::work::lookups::Lookups;
 use crate::queue::effects::Effects;
-use crate::queue::features::lookups::{self, Lookups};
 use crate::queue::lookup::{Found, FoundMessage, LookupError, Progress, State};
-use crate::queue::storage::level::{Level, Piece};
-use crate::queue::storage::paging;
+use crate::queue::storage::level::Level;
+use crate::queue::storage::slot::Piece;
+use crate::queue::storage::{loads, take};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
 
@@ -49,7 +50,7 @@ pub(in crate::queue) fn peek(
         && let Some(at) = level.live_from(rest).filter(|at| *at < level.visible())
     {
         let Some(piece) = level.piece(at..at + 1) else {
-            paging::load_from(level, at, fx);
+            loads::load_from(level, at, fx);
             let is_stuck = n_visited == 0;
             return if is_stuck {
                 Progress::Waiting

@@ -1,35 +1,14 @@
 //! Builds the deliveries that a connection takes. Hot path: a sole consumer costs constant work per
 //! block.
 
-use super::consumers::Consumer;
 use crate::amendment;
 use crate::ids::{ConsumerId, Seq};
 use crate::queue::effects::{Budget, Delivery};
-use crate::queue::positions;
 use crate::queue::stats::Amount;
-use crate::queue::storage::level::{Level, Piece};
-use crate::queue::storage::messages::Messages;
+use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::ReturnCounts;
+use crate::queue::storage::slot::Piece;
 use std::sync::Arc;
-
-/// Takes the next run of a consumer's assigned messages out of the budget, and returns it with its
-/// amount. `counts` is whether the queue counts deliveries; otherwise only a consumer in credit
-/// mode sees return counts.
-#[inline]
-pub(in crate::queue) fn next_assigned(
-    consumer: &mut Consumer,
-    messages: &Messages,
-    counts: bool,
-    left: &mut Budget,
-) -> Option<(Delivery, Amount)> {
-    let next = consumer.assigned.front().filter(|_| !left.is_spent())?;
-    let level = messages.level(next.first.level())?;
-    let (piece, counts) = (level.piece(positions(*next))?, || counts || consumer.grant().is_some());
-    let (delivery, amount) = leading(level, piece, left, consumer.spec.id, counts);
-    consumer.note_taken(delivery.n, amount.bytes);
-    left.spend(delivery.n, amount.bytes);
-    Some((delivery, amount))
-}
 
 /// Returns the first message of a piece as `basic.get` delivers it, with its amount.
 pub(in crate::queue) fn single(
@@ -42,7 +21,7 @@ pub(in crate::queue) fn single(
 
 /// Returns the leading messages of a piece that fit the budget and have one delivery history.
 #[inline]
-fn leading(
+pub(in crate::queue) fn leading(
     level: &Level,
     mut piece: Piece<'_>,
     budget: &Budget,

@@ -4,16 +4,15 @@
 //! therefore as durable as any delayed retry. The state here belongs to one leader's term: the
 //! locks of deferred messages, and an index of scheduled ones that is built on demand.
 
-use crate::block::Block;
 use crate::ids::Seq;
 use crate::limits::{LOCK_DEFAULT_MS, LOOKUP_STEP_MESSAGES};
 use crate::queue::effects::Effects;
+use crate::queue::features::schedules;
 use crate::queue::lookup::{DEFERRED, Progress, Schedule, State};
-use crate::queue::seq_range;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::log::OpLog;
+use crate::queue::storage::loads;
+use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::QueueOp;
-use crate::queue::storage::paging;
 use crate::settings::EffectiveSettings;
 use crate::time::Timestamp;
 use leveret_model::behaviour::Behaviour;
@@ -137,7 +136,7 @@ impl Term {
                 return ops;
             };
             let first = Seq::new(level.priority, piece.start);
-            ops.extend(delays(first, piece.block, piece.records(), now));
+            ops.extend(schedules::delays(first, piece.block, piece.records(), now));
             self.unchecked.iter_mut().for_each(|rest| rest.start = piece.positions().end);
         }
         self.unchecked = None;
@@ -157,7 +156,7 @@ impl Term {
             let (at, due) = level.first_delayed(&(self.indexed..level.next()))?;
             if due != DEFERRED {
                 let Some(piece) = level.piece(at..at + 1) else {
-                    paging::load_from(level, at, fx);
+                    loads::load_from(level, at, fx);
                     return Some(if n_visited > 0 {
                         Progress::Advanced
                     } else {
@@ -194,48 +193,4 @@ pub(in crate::queue) fn is_undelivered(level: &Level, at: u64) -> bool {
 
 fn due(level: &Level, at: u64) -> Option<Timestamp> {
     level.marks.as_ref()?.due(at)
-}
-
-/// Applies the queue's TTL to a new block, and lets both TTLs of a scheduled message start at its
-/// due time. Returns the number of scheduled messages.
-pub(in crate::queue) fn start_ttls(block: &mut Block, ttl: Option<u64>, now: Timestamp) -> u64 {
-    let mut n_scheduled = 0;
-    for at in 0..block.len() {
-        let start = due_after(block, at, now).unwrap_or(now);
-        let own = block.expires_at(at).map(|expiry| expiry.plus(start.since(now)));
-        block.set_expiry(at, own.into_iter().chain(ttl.map(|ttl| start.plus(ttl))).min());
-        n_scheduled += u64::from(start > now);
-    }
-    n_scheduled
-}
-
-/// Returns a copy of a new block in which every record has its arrival time.
-pub(in crate::queue) fn stamped(block: &Block, now: Timestamp) -> Block {
-    let mut stamped = Block::new();
-    stamped.append_arrived(block, 0..block.len(), now);
-    stamped
-}
-
-/// Parks those of `records` that are not due yet, with one op for each run of equal due times. The
-/// first of them is at position `first`.
-pub(in crate::queue) fn delays(
-    first: Seq,
-    block: &Block,
-    records: Range<u32>,
-    now: Timestamp,
-) -> Vec<QueueOp> {
-    let mut runs: Vec<(Range<u64>, Timestamp)> = Vec::new();
-    for (at, record) in (first.index()..).zip(records) {
-        match (runs.last_mut(), due_after(block, record, now)) {
-            (_, None) => {}
-            (Some((run, last)), Some(due)) if run.end == at && *last == due => run.end += 1,
-            (_, Some(due)) => runs.push((at..at + 1, due)),
-        }
-    }
-    let op = |(run, until)| QueueOp::Delay { range: seq_range(first.level(), &run), until };
-    runs.into_iter().map(op).collect()
-}
-
-fn due_after(block: &Block, record: u32, now: Timestamp) -> Option<Timestamp> {
-    Schedule::of(&block.record(record)).map(|it| it.due).filter(|due| *due > now)
 }

@@ -64,7 +64,7 @@ impl SessionStates {
     }
 
     /// Returns the ids in ascending order.
-    pub(super) fn ids(&self) -> impl Iterator<Item = &SessionId> {
+    pub(in crate::queue) fn ids(&self) -> impl Iterator<Item = &SessionId> {
         self.by_id.keys()
     }
 

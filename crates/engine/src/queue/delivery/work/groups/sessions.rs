@@ -8,7 +8,6 @@
 //! it, and learns the owners from the consumers that resume.
 
 mod index;
-pub(in crate::queue) mod states;
 pub(in crate::queue) mod updates;
 
 use super::index::ranks_of;
@@ -18,16 +17,16 @@ use crate::limits::SESSION_PAGE_MAX;
 use crate::queue::delivery::consumers::{ConsumerSpec, Consumers};
 use crate::queue::effects::Effects;
 use crate::queue::features::parked::Parked;
+use crate::queue::features::session_states::SessionStates;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
+use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::OpIndex;
 use crate::seq::RangeSet;
 use crate::session::{QUEUE_ARGUMENT, SessionClaim, SessionError, SessionId, SessionNotice};
 use crate::view::GroupFlow;
 use index::SessionIndex;
 pub(super) use index::Standing;
-use states::SessionStates;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use updates::StateUpdates;
 

@@ -3,12 +3,15 @@
 //! A sole consumer gets whole runs of a block. Several consumers of equal priority get one message
 //! each, round-robin.
 
-use super::consumers::{Consumer, Consumers};
 use crate::ids::{Seq, SeqRange};
-use crate::queue::effects::Effects;
+use crate::queue::delivery::consumers::{Consumer, Consumers};
+use crate::queue::effects::{Budget, Delivery, Effects};
+use crate::queue::ranges::positions;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
+use crate::queue::storage::messages::Messages;
 use crate::queue::storage::messages::transition::Taker;
+use crate::queue::storage::take;
 use std::cmp::Reverse;
 use std::ops::Range;
 
@@ -112,4 +115,23 @@ pub(in crate::queue) fn withdraw(consumers: &mut Consumers, keys: &[u32]) -> Vec
     }
     all.sort_unstable_by_key(|(range, _)| Reverse(range.first));
     all
+}
+
+/// Takes the next run of a consumer's assigned messages out of the budget, and returns it with its
+/// amount. `counts` is whether the queue counts deliveries; otherwise only a consumer in credit
+/// mode sees return counts.
+#[inline]
+pub(in crate::queue) fn next_assigned(
+    consumer: &mut Consumer,
+    messages: &Messages,
+    counts: bool,
+    left: &mut Budget,
+) -> Option<(Delivery, Amount)> {
+    let next = consumer.assigned.front().filter(|_| !left.is_spent())?;
+    let level = messages.level(next.first.level())?;
+    let (piece, counts) = (level.piece(positions(*next))?, || counts || consumer.grant().is_some());
+    let (delivery, amount) = take::leading(level, piece, left, consumer.spec.id, counts);
+    consumer.note_taken(delivery.n, amount.bytes);
+    left.spend(delivery.n, amount.bytes);
+    Some((delivery, amount))
 }
