@@ -105,7 +105,7 @@ impl Case {
     fn write(&mut self) {
         if let Some(written) = &mut self.written {
             written.clear();
-            write_group(&self.queue.take_ops(), written);
+            write_group(&self.queue.log_mut().take_ops(), written);
             black_box(written);
         }
         self.fx.clear();

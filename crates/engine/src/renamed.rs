@@ -4,6 +4,7 @@
 
 #![expect(missing_docs, reason = "the deprecation note names the documented item")]
 
+mod queue_log;
 pub(crate) mod queue_ops;
 
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};

@@ -192,9 +192,9 @@ impl FakeNode {
                 let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
                 let mut queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
                 if meta.numbers_messages() {
-                    queue.raise_format(QueueFormat::V2);
+                    queue.log_mut().raise_format(QueueFormat::V2);
                 } else if queue.is_stream() {
-                    queue.raise_format(QueueFormat::V3);
+                    queue.log_mut().raise_format(QueueFormat::V3);
                 }
                 self.queues.insert(meta.id, queue);
                 let settings = meta.effective_settings(DeliveryLimitRules::default());

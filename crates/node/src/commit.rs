@@ -288,7 +288,9 @@ impl GroupCommit {
                 continue;
             }
             match cell.replica.lock().as_mut() {
-                None => chunks.iter().for_each(|block| queue.note_logged_chunk(block, gcn.0)),
+                None => {
+                    chunks.iter().for_each(|block| queue.log_mut().note_logged_chunk(block, gcn.0))
+                }
                 Some(driver) => {
                     driver.note_logged_chunks(&mut queue, std::mem::take(replica_chunks), gcn.0);
                 }
@@ -322,7 +324,7 @@ impl GroupCommit {
             match ticket {
                 None => {
                     let frees_messages = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-                        let had_hidden = queue.has_hidden_messages(last);
+                        let had_hidden = queue.log().has_hidden_messages(last);
                         if is_current() {
                             queue.mark_durable(last, now, fx);
                         }

@@ -113,7 +113,10 @@ impl QueueExecutor {
         queue: &mut Queue,
         kind: QueueKind,
     ) {
-        if cell.persistence(kind).is_some_and(|persistence| queue.set_persistence(persistence)) {
+        if cell
+            .persistence(kind)
+            .is_some_and(|persistence| queue.log_mut().set_persistence(persistence))
+        {
             self.store_tasks().flushes().request(cell);
             self.state.journal().request_checkpoints();
         }
@@ -137,16 +140,19 @@ impl QueueExecutor {
         }
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
-            queue.raise_format(self.peers.queue_format());
+            queue.log_mut().raise_format(self.peers.queue_format());
             let throttle = self.state.letter_throttle();
-            queue.throttle_letters(throttle.is_on());
+            queue.log_mut().throttle_letters(throttle.is_on());
             if queue.settings().dead_letter.is_some() {
                 LetterRoom(&self.state).limit_unparked(&mut queue);
             }
-            queue.set_drop_detail(self.drop_detail());
-            debug_assert!(queue.emitted_ops().is_empty(), "a queue was unlocked with ops to log");
-            if queue.emitted_ops().is_empty() {
-                queue.swap_ops(&mut turn.ops);
+            queue.log_mut().set_drop_detail(self.drop_detail());
+            debug_assert!(
+                queue.log().emitted_ops().is_empty(),
+                "a queue was unlocked with ops to log"
+            );
+            if queue.log().emitted_ops().is_empty() {
+                queue.log_mut().swap_ops(&mut turn.ops);
             }
             if cell.replica.is_present() && turn.now >= self.state.lease().delivers_until() {
                 self.replica_log.stop_delivery(cell, &mut queue, turn.now, &mut turn.fx);
@@ -165,11 +171,11 @@ impl QueueExecutor {
             }
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
-            if queue.wants_letter_grant() {
-                let is_denied = queue.is_denied_letters();
+            if queue.log().wants_letter_grant() {
+                let is_denied = queue.log().is_denied_letters();
                 throttle.note_waiting(cell.id, is_denied, self.state.timers(), turn.now);
             }
-            queue.swap_ops(&mut turn.ops);
+            queue.log_mut().swap_ops(&mut turn.ops);
             if !turn.ops.is_empty() {
                 if !turn.fx.dead_letters.is_empty() {
                     turn.hold.get_or_insert_with(|| self.state.journal().hold());
@@ -194,7 +200,7 @@ impl QueueExecutor {
             if !turn.fx.dead_letters.is_empty() || !turn.fx.due.is_empty() {
                 self.append_to_outbox(cell, turn);
             }
-            if let Some(runs) = queue.take_dropped() {
+            if let Some(runs) = queue.log_mut().take_dropped() {
                 turn.drop_samples().add(cell.id, (queue.vhost(), queue.name()), runs);
             }
             (

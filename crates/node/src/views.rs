@@ -125,7 +125,7 @@ impl NodeViews {
             counts: queue.counts(),
             stats: *queue.stats(),
             memory: queue.memory() as u64,
-            oldest_ready: queue.oldest_ready(),
+            oldest_ready: queue.log().oldest_ready(),
             delivers_at_once: queue.has_ready_consumer(),
             exclusive_consumer: tag(true, true),
             single_active_consumer: tag(single, false),
@@ -137,21 +137,22 @@ impl NodeViews {
     pub fn delayed_messages(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView> {
         let Some(cell) = self.state.queues().get(id) else { return Vec::new() };
         let queue = cell.queue.lock();
-        let shown = queue.delayed().take(n).map(|(position, due, record)| DelayedMessageView {
-            id: position.0,
-            due,
-            message: record.map(|record| MessageSummary {
-                routing_key: String::from_utf8_lossy(record.routing_key()).into_owned(),
-                properties: record.properties().to_vec(),
-                body_bytes: record.body_len() as u64,
-            }),
-        });
+        let shown =
+            queue.log().delayed().take(n).map(|(position, due, record)| DelayedMessageView {
+                id: position.0,
+                due,
+                message: record.map(|record| MessageSummary {
+                    routing_key: String::from_utf8_lossy(record.routing_key()).into_owned(),
+                    properties: record.properties().to_vec(),
+                    body_bytes: record.body_len() as u64,
+                }),
+            });
         shown.collect()
     }
 
     /// Returns how many of a queue's delayed messages are deferred.
     pub fn n_deferred(&self, id: QueueId) -> u64 {
-        self.state.queues().get(id).map_or(0, |cell| cell.queue.lock().n_deferred())
+        self.state.queues().get(id).map_or(0, |cell| cell.queue.lock().log().n_deferred())
     }
 
     /// Returns when a queue was last received from, peeked at or declared.
@@ -167,7 +168,7 @@ impl NodeViews {
     /// Returns where a queue's messages reside, or `None` if it does not exist or this node does
     /// not lead it.
     pub fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
-        Some(self.state.queues().get(id)?.queue.lock().residence())
+        Some(self.state.queues().get(id)?.queue.lock().log().residence())
     }
 
     /// Returns this node's client connections, in no particular order.
@@ -253,7 +254,7 @@ impl NodeViews {
             let (counts, oldest, is_internal) = {
                 let queue = cell.queue.lock();
                 add_delivered(&mut totals.delivered, &queue);
-                (queue.counts(), queue.oldest_ready(), is_state_stream(&queue))
+                (queue.counts(), queue.log().oldest_ready(), is_state_stream(&queue))
             };
             if !self.peers.leads(cell.id) {
                 continue;

@@ -3,6 +3,7 @@
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathCount, DeathReason};
 use crate::ids::{Seq, SeqRange};
+use crate::limits::{DEAD_LETTER_STEP_BYTES, DEAD_LETTER_STEP_MESSAGES, DEAD_LETTER_STEP_RUNS};
 use crate::queue::effects::Effects;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
@@ -151,4 +152,20 @@ impl<'a> DeadLetterRoute<'a> {
             held_at: None,
         }
     }
+}
+
+/// Whether a call has emitted a whole step of dead letters.
+///
+/// The dead letters of one call enter their targets in one group commit, which all other publishers
+/// wait for. A call therefore stops after a step, and the queue's deadline resumes the work. Parked
+/// dead letters need no steps, because they have their own in-flight limits.
+pub(super) fn is_whole_step(dead_letters: &[DeadLetter]) -> bool {
+    let bytes = |run: &DeadLetter| run.block.body_bytes(run.first..run.first + run.n);
+    dead_letters.len() >= DEAD_LETTER_STEP_RUNS
+        || n_letters(dead_letters) >= DEAD_LETTER_STEP_MESSAGES
+        || dead_letters.iter().map(bytes).sum::<u64>() >= DEAD_LETTER_STEP_BYTES
+}
+
+pub(super) fn n_letters(runs: &[DeadLetter]) -> u64 {
+    runs.iter().map(|run| u64::from(run.n)).sum()
 }

@@ -1,9 +1,10 @@
 //! Delivery: consumers, their credit, and a message's path from ready to settled.
 //!
-//! `assign` reserves ready messages for consumers, `take` hands them to the consumer's connection,
-//! and `settle` has the rules for acks, nacks and rejects.
+//! `work` delivers each message to one consumer, and `stream` lets every consumer read all. The
+//! other modules serve both.
 
 pub mod consumers;
+pub(super) mod deliverer;
 pub mod failover;
 pub(crate) mod grant;
 pub(super) mod reader;

@@ -1,5 +1,5 @@
 //! [`Discards`]: the counters of the messages that a queue has discarded, and the dropped messages
-//! that the node has yet to take. They share one allocation with the queue's [`Mishaps`], and a
+//! that the node has yet to take. They share one allocation with its [`TroubleHistory`], and a
 //! queue that has neither discarded nor requeued a message has none.
 
 use crate::block::Block;
@@ -8,7 +8,7 @@ use crate::ids::SeqRange;
 use crate::queue::ranges::positions;
 use crate::queue::stats::Discarded;
 use crate::queue::storage::messages::Messages;
-use crate::queue::troubles::Mishaps;
+use crate::queue::troubles::TroubleHistory;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Discards(Option<Box<State>>);
 struct State {
     counts: Discarded,
     runs: DroppedRuns,
-    mishaps: Mishaps,
+    troubles: TroubleHistory,
 }
 
 impl Discards {
@@ -30,12 +30,12 @@ impl Discards {
         &mut self.0.get_or_insert_default().counts
     }
 
-    pub(super) fn mishaps(&self) -> Option<&Mishaps> {
-        self.0.as_ref().map(|state| &state.mishaps)
+    pub(super) fn troubles(&self) -> Option<&TroubleHistory> {
+        self.0.as_ref().map(|state| &state.troubles)
     }
 
-    pub(super) fn mishaps_mut(&mut self) -> &mut Mishaps {
-        &mut self.0.get_or_insert_default().mishaps
+    pub(super) fn troubles_mut(&mut self) -> &mut TroubleHistory {
+        &mut self.0.get_or_insert_default().troubles
     }
 
     /// Collects those of the messages in `ranges` that are in memory, before they leave.

@@ -1,5 +1,5 @@
-//! Optional queue behaviour selected by arguments and policies: TTLs, length limits, dead-letter
-//! and retry parking, deduplication, message groups and streams.
+//! The optional parts of a log, selected by arguments and policies: TTLs, dead-letter and retry
+//! parking, deduplication, session states and the index of a stream.
 
 pub(super) mod carryover;
 pub mod deduplication;
@@ -14,8 +14,7 @@ pub mod parked;
 pub(super) mod priorities;
 pub(crate) mod repeats;
 pub(super) mod schedules;
-pub(super) mod seen;
 pub(super) mod session_states;
-pub(super) mod steps;
 pub mod stream;
+pub(super) mod tables;
 pub(super) mod throttle;

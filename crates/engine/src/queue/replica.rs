@@ -6,11 +6,24 @@
 use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::delivery::failover::ConsumerWait;
 use crate::settings::QueueSettings;
 
 /// The low bits of a position count messages; the bits above them count leader epochs.
 const MESSAGE_BITS: u32 = Seq::INDEX_BITS - u16::BITS;
+
+/// Whether other nodes may have consumers that the queue does not know yet. A greater value
+/// restricts the queue more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConsumerWait {
+    /// All consumers are known.
+    #[default]
+    None,
+    /// Some may be missing, so the queue is not deleted for being unused.
+    KeepQueue,
+    /// As `KeepQueue`, and no message is assigned, expired or dropped: a missing consumer may hold
+    /// it, or may be the single active consumer.
+    HoldDeliveries,
+}
 
 /// The replication role of one replica of a queue.
 #[derive(Clone, Copy, Debug)]

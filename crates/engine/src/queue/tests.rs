@@ -1,5 +1,6 @@
 //! Queue tests: one scenario per rule, and property tests against a reference model.
 
+mod admission;
 mod amendments;
 mod annotations;
 mod arrival;

@@ -3,10 +3,10 @@
 
 use crate::drops::DropCause;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::storage::messages::Messages;
 use crate::time::Timestamp;
 use crate::view::holders::{LostLetters, RequeueLoop, Requeuer};
+use leveret_model::queue::ConsumerSpec;
 use std::sync::Arc;
 
 /// The number of requeued messages that are watched at a time. A message keeps its place while it
@@ -23,14 +23,14 @@ const LOOP_REQUEUES_MIN: u64 = 5;
 const HELD_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Mishaps {
+pub(super) struct TroubleHistory {
     watched: Vec<RequeueLoop>,
     lost_letters: Option<LostLetters>,
     /// The cause and the time of the last attempt that found no target for a dead letter.
     held_letters: Option<(DropCause, Timestamp)>,
 }
 
-impl Mishaps {
+impl TroubleHistory {
     /// Counts a requeue of the watched messages in `range`, or else starts to watch its first.
     pub(super) fn note_requeue(
         &mut self,

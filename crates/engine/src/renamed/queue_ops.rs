@@ -140,7 +140,9 @@ impl Queue {
         settings: impl Into<Arc<QueueSettings>>,
         now: Timestamp,
     ) -> Self {
-        Self::create(id, vhost, name, settings.into(), now).with_released_ops()
+        let mut queue = Self::create(id, vhost, name, settings.into(), now);
+        queue.log_mut().use_released_ops();
+        queue
     }
 
     /// Applies an op from the leader on a follower. Changes only the stored messages and their

@@ -124,7 +124,7 @@ impl Checkpointer {
             let n_chunks = batch.chunks.len();
             let (upto, cell) = (ops.last, &ops.cell);
             self.pending.add_checkpoint(batch, &mut written, cell, |queue, bodies| {
-                Some(queue.checkpoint_detached(upto, bodies))
+                Some(queue.log_mut().checkpoint_detached(upto, bodies))
             });
             copied += batch.chunks[n_chunks..].iter().map(copied_bytes).sum::<usize>();
         }
@@ -151,7 +151,7 @@ impl Checkpointer {
                 if guard.as_ref().is_some_and(|driver| driver.receives_snapshot()) {
                     return None;
                 }
-                let checkpoint = queue.replace_damaged_chunks();
+                let checkpoint = queue.log_mut().replace_damaged_chunks();
                 if let Some(outgoing) = guard.as_mut().and_then(|driver| driver.outgoing()) {
                     outgoing.replacement_created(checkpoint.number);
                 }
@@ -165,7 +165,7 @@ impl Checkpointer {
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.state.queues().all() {
             self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
-                queue.joins_sweep().then(|| queue.checkpoint(OpIndex(0)))
+                queue.log_mut().joins_sweep().then(|| queue.log_mut().checkpoint(OpIndex(0)))
             });
         }
     }
@@ -181,7 +181,7 @@ impl Checkpointer {
         for cell in flushes.due() {
             ensure_slot(&cell, batch, slot)?;
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
-                let checkpoint = queue.checkpoint_detached(OpIndex(u64::MAX), bodies);
+                let checkpoint = queue.log_mut().checkpoint_detached(OpIndex(u64::MAX), bodies);
                 flushes.note_built(cell.id, checkpoint.number);
                 Some(checkpoint)
             });
@@ -201,7 +201,7 @@ impl Checkpointer {
             return Ok(());
         }
         let sized = |cell: Arc<QueueCell>| {
-            let memory = cell.queue.lock().block_memory();
+            let memory = cell.queue.lock().log().block_memory();
             (memory >= Limits::get().paged_bytes_min).then_some((memory, cell))
         };
         let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
@@ -242,7 +242,7 @@ impl Checkpointer {
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
                 let mut guard = cell.replica.lock();
                 let driver = guard.as_mut().filter(|driver| driver.wants_snapshot())?;
-                let checkpoint = queue.checkpoint_detached(OpIndex(u64::MAX), bodies);
+                let checkpoint = queue.log_mut().checkpoint_detached(OpIndex(u64::MAX), bodies);
                 driver.snapshot_created(checkpoint.number, queue);
                 Some(checkpoint)
             });

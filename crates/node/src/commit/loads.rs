@@ -61,8 +61,8 @@ impl ChunkLoader {
             let load = self.state.journal().loads().next(waker)?;
             let chunk = {
                 let mut queue = load.cell.queue.lock();
-                queue.set_short_of_memory(self.state.shortage().is_on());
-                queue.live_chunk(load.id)
+                queue.log_mut().set_short_of_memory(self.state.shortage().is_on());
+                queue.log().live_chunk(load.id)
             };
             let bytes = chunk.map_or(0, |chunk| chunk.bytes as usize);
             // Small chunks never wait behind uploads; they have an allowance instead.
@@ -104,14 +104,14 @@ impl ChunkLoader {
             let pins_memory = {
                 let queue = cell.queue.lock();
                 queue.counts().consumers > 0
-                    && queue.block_memory() >= Limits::get().paged_bytes_min
+                    && queue.log().block_memory() >= Limits::get().paged_bytes_min
             };
             if !pins_memory {
                 continue;
             }
             let mut turn = Turn::new(now);
             expects_relief |= self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-                queue.set_short_of_memory(true);
+                queue.log_mut().set_short_of_memory(true);
                 queue.review_stalled_consumers(now, fx)
             });
             self.dispatcher.finish(&mut turn);
@@ -184,7 +184,7 @@ impl ChunkLoader {
     ) {
         let owners = self.owners(keys);
         for (cell, key) in &owners {
-            cell.queue.lock().mark_damaged(chunk_id(*key));
+            cell.queue.lock().log_mut().mark_damaged(chunk_id(*key));
         }
         complete_write();
         for (cell, key) in &owners {

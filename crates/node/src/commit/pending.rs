@@ -148,7 +148,7 @@ impl PendingCheckpoints {
             if !cell.replica.may_checkpoint() {
                 return;
             }
-            queue.raise_format(self.state.peers().queue_format());
+            queue.log_mut().raise_format(self.state.peers().queue_format());
             let mut bodies = DetachedBodies::new();
             let checkpoint = make(&mut queue, &mut bodies);
             self.state.queues().usage().note_changed(cell);
@@ -158,7 +158,7 @@ impl PendingCheckpoints {
                 cell: Arc::clone(cell),
                 checkpoint,
                 bodies,
-                last: queue.last_op().unwrap_or_default(),
+                last: queue.log().last_op().unwrap_or_default(),
                 generation: cell.journal.generation(),
                 group: self.state.journal().later_group(&cell.journal),
                 positions: (!cell.replica.is_present()).then(positions),

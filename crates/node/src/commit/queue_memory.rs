@@ -193,16 +193,16 @@ impl QueueMemory {
                 return (id, Usage::default());
             };
             let mut queue = cell.queue.lock();
-            queue.set_memory_limits(limit, Limits::get().letter_bytes_min);
+            queue.log_mut().set_memory_limits(limit, Limits::get().letter_bytes_min);
             let (mut memory_bytes, mut has_shared) = (queue.memory(), false);
             // The states and the index of sessions, or the references of a stream, which paging
             // cannot free.
             let mut stored = if queue.requires_session() {
-                memory_bytes.saturating_sub(queue.block_memory())
+                memory_bytes.saturating_sub(queue.log().block_memory())
             } else {
-                queue.reference_memory()
+                queue.log().reference_memory()
             };
-            for body in queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
+            for body in queue.log().shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
                 has_shared = true;
                 memory_bytes -= if bodies.insert(body.as_ptr()) { 0 } else { body.len() };
             }
@@ -211,9 +211,9 @@ impl QueueMemory {
                 // Its share depends on the other queues.
                 queues.usage().note_changed(&cell);
             }
-            let usage = Usage { memory_bytes, n_obsolete_chunks: queue.n_obsolete_chunks() };
+            let usage = Usage { memory_bytes, n_obsolete_chunks: queue.log().n_obsolete_chunks() };
             let vhost = Arc::clone(queue.vhost());
-            let (n_scheduled, is_stream) = (queue.n_scheduled() as usize, queue.is_stream());
+            let (n_scheduled, is_stream) = (queue.log().n_scheduled() as usize, queue.is_stream());
             drop(queue);
             // The delayed messages of other queues are not scheduled ones.
             if n_scheduled > 0 && self.schedules_messages(&cell) {
@@ -222,7 +222,7 @@ impl QueueMemory {
             objects.set_stored(id, &vhost, stored);
             if is_stream {
                 let room = objects.reference_room(id, &self.state.topology().read());
-                cell.queue.lock().set_reference_room(stored < room);
+                cell.queue.lock().log_mut().set_reference_room(stored < room);
             }
             (id, usage)
         };

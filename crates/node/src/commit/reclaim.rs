@@ -51,12 +51,12 @@ impl Reclaimer {
         let (mut sparse, mut retiring_cost) = (Vec::new(), 0);
         for cell in self.state.queues().all() {
             let mut queue = cell.queue.lock();
-            let survey = queue.survey_disk();
-            has_obsolete |= queue.n_obsolete_chunks() > 0;
+            let survey = queue.log_mut().survey_disk();
+            has_obsolete |= queue.log().n_obsolete_chunks() > 0;
             // Garbage is tolerated while it is cheaper than the checkpoint that would free it.
-            let cost = queue.checkpoint_cost();
+            let cost = queue.log().checkpoint_cost();
             unflushed += survey.unflushed;
-            if queue.last_op().is_some_and(|last| last > cell.journal.retired()) {
+            if queue.log().last_op().is_some_and(|last| last > cell.journal.retired()) {
                 retiring_cost += cost;
             }
             if survey.garbage > cost {
@@ -120,7 +120,8 @@ impl Reclaimer {
         }
         let mut loads = Vec::new();
         let mut queue = cell.queue.lock();
-        let is_due = cell.replica.may_rewrite() && queue.load_sparse_chunks(budget, &mut loads);
+        let is_due =
+            cell.replica.may_rewrite() && queue.log_mut().load_sparse_chunks(budget, &mut loads);
         if !loads.is_empty() {
             self.state.journal().loads().request(cell, &mut loads);
         }
@@ -139,8 +140,8 @@ impl Reclaimer {
         let current = self.current.lock().clone();
         for cell in current {
             self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
-                let is_due =
-                    cell.replica.may_rewrite() && (is_paging || !queue.awaits_sparse_chunks());
+                let is_due = cell.replica.may_rewrite()
+                    && (is_paging || !queue.log().awaits_sparse_chunks());
                 is_due.then(|| queue.rewrite_sparse_chunks(&mut budget))?
             });
         }

@@ -87,7 +87,7 @@ impl QueueRecovery {
         }
         for (exchange, queue) in self.stored_histories() {
             self.load_ready(&queue, store, now);
-            let messages = queue.queue.lock().ready_messages();
+            let messages = queue.queue.lock().log().ready_messages();
             if let Some(history) = exchange.state.lock().history_mut() {
                 history.restore(&messages, now);
             }
@@ -114,7 +114,7 @@ impl QueueRecovery {
     /// store's reader later retries and reports.
     fn load_ready(&self, queue: &Arc<QueueCell>, store: &dyn MessageStore, now: Timestamp) {
         let mut turn = Turn::new(now);
-        self.executor.with_queue(queue, &mut turn, |queue, fx| queue.load_ready(fx));
+        self.executor.with_queue(queue, &mut turn, |queue, fx| queue.log_mut().load_ready(fx));
         self.dispatcher.finish(&mut turn);
         while let Some(load) = self.loader.next_load(Waker::noop()) {
             match store.read_chunk(&load.key) {
@@ -226,7 +226,9 @@ impl QueueRecovery {
             let log = cell.log_mode(queue.settings().kind(), recovery.next_op());
             queue.recover(recovery, log, now, fx);
             if !was_replica {
-                logged.iter().for_each(|(block, gcn)| queue.note_logged_chunk(block, gcn.0));
+                logged
+                    .iter()
+                    .for_each(|(block, gcn)| queue.log_mut().note_logged_chunk(block, gcn.0));
             }
             queue.counts().ready
         }))

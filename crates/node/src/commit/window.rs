@@ -131,7 +131,8 @@ impl Window {
         let mut freed = 0;
         let mut all = last_ops(selected.inspect(|record| freed += record.bytes));
         all.retain(|ops| !ops.is_retired());
-        let costs: Vec<_> = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).collect();
+        let costs: Vec<_> =
+            all.iter().map(|ops| ops.cell.queue.lock().log().checkpoint_cost()).collect();
         self.is_postponing = may_postpone && costs.iter().sum::<u64>() > freed;
         let is_due = |(ops, cost)| (cost == 0 || !self.is_postponing).then_some(ops);
         all.into_iter().zip(costs).filter_map(is_due).collect()
@@ -182,7 +183,7 @@ impl Window {
         let Some(last) = settled.last() else { return false };
         let (end, mut all) = (last.gcn.next(), last_ops(settled.into_iter()));
         all.retain(|ops| !ops.is_retired());
-        let cost = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).sum();
+        let cost = all.iter().map(|ops| ops.cell.queue.lock().log().checkpoint_cost()).sum();
         let is_due = freed >= self.step() + cost;
         if is_due {
             (self.early, self.early_cost) = (Gcn(0)..end, cost);
@@ -316,13 +317,13 @@ impl Record {
 
     /// Returns whether the record can retire without writing chunks.
     fn needs_no_chunks(&self) -> bool {
-        self.all(|queue, op| queue.needs_no_chunks(op))
+        self.all(|queue, op| queue.log().needs_no_chunks(op))
     }
 
     /// Returns whether each queue that needs chunks has a backlog above `bytes`. Its messages will
     /// then outlive the window anyway.
     fn has_backlog_above(&self, bytes: u64) -> bool {
-        self.all(|queue, op| queue.counts().ready_bytes > bytes || queue.needs_no_chunks(op))
+        self.all(|queue, op| queue.counts().ready_bytes > bytes || queue.log().needs_no_chunks(op))
     }
 
     fn all(&self, holds: impl Fn(&Queue, OpIndex) -> bool) -> bool {

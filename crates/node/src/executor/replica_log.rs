@@ -58,7 +58,7 @@ impl ReplicaLog {
                 driver.append(&logged, turn.now, &mut effects);
             }
             self.apply_replica_effects(cell, driver, queue, effects, turn.now, &mut turn.fx);
-            turn.ops.append(&mut queue.take_ops());
+            turn.ops.append(&mut queue.log_mut().take_ops());
         }
     }
 

@@ -185,7 +185,7 @@ impl ChangeHandler {
             FollowUp::Close(cell, meta, by) => {
                 self.state.timers().retire(Timer::Queue(cell.id), &cell.armed);
                 // A queue with a log was mirrored, and did not depend on its first node.
-                if self.peers.has_lost_home(&meta) && cell.queue.lock().last_op().is_none() {
+                if self.peers.has_lost_home(&meta) && cell.queue.lock().log().last_op().is_none() {
                     self.stats.drops().record_lost_unmirrored_queue(&meta, now);
                 }
                 self.origin.publishes().record_unsent_publishes(&meta, &mut turn);
@@ -254,7 +254,7 @@ impl ChangeHandler {
             let is_wanted = topology
                 .withholds_deliveries(topology.queue_by_id(meta.id).map_or(meta, |now| now));
             drop(topology);
-            if cell.queue.lock().are_deliveries_paused() == is_wanted {
+            if cell.queue.lock().log().are_deliveries_paused() == is_wanted {
                 return is_changed;
             }
             is_changed = true;

@@ -134,8 +134,9 @@ impl QueueCloser {
         {
             return;
         }
-        let send =
-            |queue: &mut Queue, fx: &mut Effects| queue.send_last_letters(letters, n_max, fx);
+        let send = |queue: &mut Queue, fx: &mut Effects| {
+            queue.log_mut().send_last_letters(letters, n_max, fx)
+        };
         let sent = self.executor.with_queue(cell, turn, send);
         self.dispatcher.finish(turn);
         if !sent.is_empty() {
@@ -151,11 +152,12 @@ impl QueueCloser {
         if !queue.is_leader() {
             return;
         }
-        let n_in_flight = queue.flush_dead_letters(fx);
+        let n_in_flight = queue.log().flush_dead_letters(fx);
         if n_in_flight > 0 {
             self.note_deleted(cell, queue);
         }
-        queue.report_deleted(drop_cause(cell), queue.n_messages() - n_in_flight, fx);
+        let n_lost = queue.n_messages() - n_in_flight;
+        queue.log_mut().report_deleted(drop_cause(cell), n_lost, fx);
     }
 
     fn note_deleted(&self, cell: &QueueCell, queue: &Queue) {

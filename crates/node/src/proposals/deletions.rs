@@ -172,7 +172,7 @@ pub(crate) fn may_delete(queue: &Queue, conditions: DeleteConditions) -> bool {
 /// Returns the counts that decide a delete. For `if-empty`, delayed retries count as ready. The
 /// client never sees that sum, because any such message refuses the delete.
 pub(crate) fn delete_counts(queue: &Queue, conditions: DeleteConditions) -> Counts {
-    let n_delayed = if conditions.if_empty { queue.n_delayed_retries() } else { 0 };
+    let n_delayed = if conditions.if_empty { queue.log().n_delayed_retries() } else { 0 };
     let counts = queue.counts();
     Counts { ready: counts.ready + n_delayed, consumers: counts.consumers }
 }

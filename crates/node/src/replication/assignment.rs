@@ -119,7 +119,7 @@ impl AssignmentApplier {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if queue.last_op().is_none() && cell.id.is_transient() {
+        if queue.log().last_op().is_none() && cell.id.is_transient() {
             // The queue has become mirrored. On its own node, op 1 stands for its earlier messages,
             // so that followers get them in a snapshot.
             let last = u64::from(is_created_by(cell.id, assignment.me.incarnation));
@@ -204,7 +204,7 @@ impl AssignmentApplier {
         now: Timestamp,
         fx: &mut Effects,
     ) -> ReplicaDriver {
-        let last = queue.last_op().unwrap_or_default();
+        let last = queue.log().last_op().unwrap_or_default();
         let base = Position { index: last, ..Position::default() };
         let (rid, lineage) = (local.rid, assignment.record.lineage);
         let sessions = self.remote.producers().flattened_producers(cell.id);
@@ -246,7 +246,7 @@ impl AssignmentApplier {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let had = guard.take().is_some() || queue.last_op() > Some(OpIndex(0));
+        let had = guard.take().is_some() || queue.log().last_op() > Some(OpIndex(0));
         cell.replica.set_present(false);
         queue.step_down(fx);
         if had {
@@ -297,7 +297,7 @@ pub(crate) fn refill(
 fn lead_unreplicated(queue: &mut Queue, epoch: Epoch, now: Timestamp, fx: &mut Effects) {
     queue.skip_earlier_epochs(epoch.before());
     if !queue.is_leader() {
-        let last = queue.last_op().unwrap_or_default();
+        let last = queue.log().last_op().unwrap_or_default();
         queue.become_leader(last, now, fx);
     }
     queue.set_delivery_enabled(true, now, fx);

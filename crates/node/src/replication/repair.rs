@@ -420,12 +420,12 @@ fn inspect(cell: &QueueCell, key: ChunkKey, fault: ReadFault) -> Option<Inspecti
         return None;
     }
     let id = chunk_id(key);
-    let chunk = queue.live_chunk(id)?;
+    let chunk = queue.log().live_chunk(id)?;
     if fault != ReadFault::Transient {
-        queue.mark_damaged(id);
+        queue.log_mut().mark_damaged(id);
     }
     if !queue.is_leader() {
-        queue.abandon_load(id);
+        queue.log_mut().abandon_load(id);
     }
-    Some(Inspection { chunk, is_awaited: queue.awaits_chunk(id) })
+    Some(Inspection { chunk, is_awaited: queue.log().awaits_chunk(id) })
 }

@@ -353,7 +353,7 @@ fn sizing_query(id: QueueId, queue: &Queue, replica: &Replica, own: ReplicaAssig
         ReplicaRole::Learner(SyncMode::Copy) if replica.lacks_upto() > OpIndex(0) => {
             Sizing::Query { queue: id, end: None, has: Vec::new() }
         }
-        _ => Sizing::Query { queue: id, end, has: queue.next_positions() },
+        _ => Sizing::Query { queue: id, end, has: queue.log().next_positions() },
     }
 }
 
@@ -368,7 +368,7 @@ fn entry_bytes(leader: &Replica, end: Option<OpIndex>) -> Option<u64> {
 fn snapshot_bytes(queue: &Queue, has: &RetainedPositions) -> u64 {
     let mut n_live = 0;
     let mut n_lacking = 0;
-    for (priority, ranges, _) in queue.live_ranges() {
+    for (priority, ranges, _) in queue.log().live_ranges() {
         let known = has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end);
         for range in ranges {
             n_live += u64::from(range.n);

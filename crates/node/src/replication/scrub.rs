@@ -63,7 +63,7 @@ impl Scrub {
     fn begin(&self, queue: QueueId) -> Option<Visit> {
         let cell = self.state.queues().get(queue)?;
         let slot = cell.journal.slot()?;
-        let ids = cell.queue.lock().live_chunk_ids();
+        let ids = cell.queue.lock().log().live_chunk_ids();
         Some(Visit { unread: ids.into_iter().map(|id| chunk_key(slot, id)).collect(), cell })
     }
 }

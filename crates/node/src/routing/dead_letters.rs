@@ -191,23 +191,24 @@ impl DeadLetterRouter {
         if lacks_room || !self.state.is_current(now) {
             Rare::LetterPostponed.reached();
             // Or this node may be missing a binding. The queue sends the message again later.
-            return self
-                .executor
-                .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
+            return self.executor.with_queue(&source, turn, |queue, _| {
+                queue.log_mut().postpone_letter(position, now)
+            });
         }
         let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
         let has_room = LetterRoom(&self.state).admits(vhost, message.exchange);
         let mut queue = source.queue.lock();
-        if !has_room || queue.has_postponed_letter() {
+        if !has_room || queue.log().has_postponed_letter() {
             drop(queue);
             return self.executor.with_queue(&source, turn, |queue, _| {
-                queue.postpone_letter_for(position, ROOM_PAUSE_MS, now);
+                queue.log_mut().postpone_letter_for(position, ROOM_PAUSE_MS, now);
             });
         }
         let has_id = self.state.peers().identifies_move(&queue, message.block.is_persistent(0))
             && !Regression::MovesHaveNoIds.is_planted();
-        let is_resent = queue.is_letter_resent(position);
-        let id = if has_id { queue.letter_id(position, letter.epoch.0, now) } else { None };
+        let is_resent = queue.log().is_letter_resent(position);
+        let id =
+            if has_id { queue.log_mut().letter_id(position, letter.epoch.0, now) } else { None };
         drop(queue);
         if has_id && id.is_none() {
             // The queue has stepped down, and its next leader sends the letter.
@@ -219,9 +220,9 @@ impl DeadLetterRouter {
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(vhost, message, wanted, screening, now);
         if targets.is_closed && letter.retry_policy != RetryPolicy::Once {
-            return self
-                .executor
-                .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
+            return self.executor.with_queue(&source, turn, |queue, _| {
+                queue.log_mut().postpone_letter(position, now)
+            });
         }
         let has_no_target = targets.cells.is_empty() && !targets.screening.is_duplicate;
         if has_no_target && letter.retry_policy == RetryPolicy::UntilAccepted {
@@ -236,7 +237,7 @@ impl DeadLetterRouter {
             is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty());
         let n_answers = if is_per_target { targets.cells.len() } else { 1 };
         if targets.n_publishes() > n_answers {
-            source.queue.lock().keep_letter_id(position);
+            source.queue.lock().log_mut().keep_letter_id(position);
         }
         if is_per_target {
             self.send_to_each(&source, &targets, message, letter, turn);
@@ -262,9 +263,9 @@ impl DeadLetterRouter {
         let mut lacking = SmallVec::new();
         if let Some(source) = self.state.queues().closing(letter.queue) {
             let mut queue = source.queue.lock();
-            lacking = queue.take_last_targets(letter.position);
+            lacking = queue.log_mut().take_last_targets(letter.position);
             if self.state.peers().identifies_move(&queue, message.block.is_persistent(0)) {
-                id = queue.last_letter_id(letter.position, turn.now);
+                id = queue.log().last_letter_id(letter.position, turn.now);
             }
         }
         let message = &InternalMessage { id, ..*message };
@@ -294,7 +295,7 @@ impl DeadLetterRouter {
             is_proxied: self.origin.publishes().uses_proxy(cell, None),
         };
         let targets: SmallVec<[_; 2]> = routed.cells.iter().map(target).collect();
-        let admitted = source.queue.lock().admit_letter(letter.position, &targets);
+        let admitted = source.queue.lock().log_mut().admit_letter(letter.position, &targets);
         let (n_outcomes, mut cells) = (turn.letter_outcomes.len(), routed.cells.iter());
         for id in admitted {
             // The admitted queues are in the order of `cells`.
@@ -413,7 +414,7 @@ impl DeadLetterRouter {
             if queue.is_leader()
                 && let Some(cause) = dropped
             {
-                queue.report_dropped_letter(letter.position, cause, fx);
+                queue.log_mut().report_dropped_letter(letter.position, cause, fx);
             }
             queue.confirm_dead_letter(letter.position, is_done, now, fx);
         });
@@ -423,7 +424,7 @@ impl DeadLetterRouter {
 /// Notes that a letter stays in its queue because it has no target, and logs the first of a series.
 fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timestamp) {
     let mut queue = source.queue.lock();
-    if !queue.note_held_letter(cause, now) {
+    if !queue.log_mut().note_held_letter(cause, now) {
         return;
     }
     let vhost = Arc::clone(queue.vhost());

@@ -34,7 +34,9 @@ impl LetterGrants {
             let ledger = throttle.ledger();
             (ledger.granted.clone(), ledger.targets())
         };
-        granted.iter().for_each(|id| self.visit(*id, turn, |queue, _| queue.revoke_letter_grant()));
+        granted
+            .iter()
+            .for_each(|id| self.visit(*id, turn, |queue, _| queue.log_mut().revoke_letter_grant()));
         drained.retain(|target| is_drained(&self.state, *target));
         for (id, bytes) in self.decide(&drained) {
             self.visit(id, turn, |queue, fx| queue.grant_letters(bytes, now, fx));

@@ -42,7 +42,7 @@ impl LetterRoom<'_> {
                 _ if self.is_full() => Some(0),
                 n_queues => Some((UNPARKED_COPIES_MAX / n_queues).min(UNPARKED_LETTERS_MAX) as u8),
             };
-            queue.limit_unparked_letters(limit);
+            queue.log_mut().limit_unparked_letters(limit);
         }
     }
 

@@ -362,7 +362,7 @@ impl Peers {
     /// has no op does not outlive its leader, and a later message may get its position.
     pub(crate) fn identifies_move(&self, source: &Queue, is_persistent: bool) -> bool {
         self.feature_level() >= FeatureLevel::V4
-            && (is_persistent || source.logs_transient_messages())
+            && (is_persistent || source.log().logs_transient_messages())
     }
 
     /// Returns the epoch in which this node leads a queue, or 0.

@@ -64,10 +64,10 @@ impl QueueCell {
             now,
         );
         if clustered {
-            queue.always_park_dead_letters();
+            queue.log_mut().always_park_dead_letters();
         } else {
             // Until the fan-out of its dead-letter exchange is known.
-            queue.limit_unparked_letters(Some(1));
+            queue.log_mut().limit_unparked_letters(Some(1));
         }
         let persistence = if is_persistent { persistence(meta, clustered) } else { None };
         let mut cell = Self { persistence, ..Self::detached(queue) };
@@ -147,10 +147,10 @@ impl QueueCell {
         upto: OpIndex,
         get: impl FnOnce(&mut Queue) -> Option<T>,
     ) -> Poll<Option<T>> {
-        let found = if queue.may_hide_higher_priority(upto) { None } else { get(queue) };
+        let found = if queue.log().may_hide_higher_priority(upto) { None } else { get(queue) };
         let must_wait = found.is_none()
             && (queue.should_retry_get()
-                || queue.has_hidden_messages(upto)
+                || queue.log().has_hidden_messages(upto)
                 || queue.may_free_group(upto));
         if must_wait && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
     }
@@ -345,7 +345,7 @@ pub(crate) fn add_delivered(sum: &mut DeliveredByKind, queue: &Queue) {
     if is_state_stream(queue) {
         return;
     }
-    for (kind, delivered) in queue.deliveries_by_kind() {
+    for (kind, delivered) in queue.log().deliveries_by_kind() {
         sum[kind as usize].add(&delivered);
     }
 }

@@ -361,7 +361,7 @@ impl ReplicaDriver {
             if position.index > applied {
                 self.applier.note_logged_chunk(position, block, gcn);
             } else if self.log.log().has(position) {
-                queue.note_logged_chunk(&block, gcn);
+                queue.log_mut().note_logged_chunk(&block, gcn);
             }
         }
     }
@@ -370,7 +370,7 @@ impl ReplicaDriver {
     /// retired.
     pub(crate) fn forget_records(&mut self, queue: &mut Queue) {
         self.applier.forget_logged_chunks();
-        queue.forget_commit_records();
+        queue.log_mut().forget_commit_records();
     }
 
     /// Returns whether an incremental snapshot waits for a checkpoint of this replica.
@@ -430,7 +430,7 @@ impl ReplicaDriver {
     /// Records that checkpoint `number` was created for the waiting snapshots.
     pub(crate) fn snapshot_created(&mut self, number: u64, queue: &Queue) {
         if let Some(incoming) = self.state.incoming_mut() {
-            incoming.checkpoint_created(number, queue.next_positions());
+            incoming.checkpoint_created(number, queue.log().next_positions());
         }
         if let Some(outgoing) = self.outgoing() {
             outgoing.checkpoint_created(number, queue);
@@ -535,7 +535,7 @@ impl ReplicaDriver {
             && let ReplicaState::Leading { applied, .. } = &mut self.state
             && let Ok(index) = self.log.end_producer(producer, now, effects)
         {
-            queue.skip_op(index);
+            queue.log_mut().skip_op(index);
             *applied = index.max(*applied);
         }
     }

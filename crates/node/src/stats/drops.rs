@@ -141,7 +141,7 @@ impl DropLog {
         {
             let id = self.state.topology().read().queue(vhost, name).map(|queue| queue.id);
             if let Some(cell) = id.and_then(|id| self.state.queues().get(id)) {
-                cell.queue.lock().note_lost_letters(cause, n, now);
+                cell.queue.lock().log_mut().note_lost_letters(cause, n, now);
             }
         }
     }

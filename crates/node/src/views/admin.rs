@@ -85,7 +85,10 @@ impl QueueAdmin {
         let mut found = Vec::new();
         let budget = Budget { records: n.min(PEEK_BUDGET.records), ..PEEK_BUDGET };
         let (next, ready) = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-            (queue.peek(from, budget, &mut found, fx), queue.counts().ready + queue.n_in_transfer())
+            (
+                queue.log_mut().peek(from, budget, &mut found, fx),
+                queue.counts().ready + queue.log().n_in_transfer(),
+            )
         });
         self.dispatcher.finish(&mut turn);
         PeekedPage { messages: found, ready, next }

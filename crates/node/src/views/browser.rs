@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_engine::browse::{BrowsedMessage, Cursor, Era, START, Slice};
+use leveret_engine::queue::Log;
 use leveret_engine::queue::features::moves::MoveNumbers;
 use leveret_engine::record::send_id::{MoveNumber, Moved, SendId};
 use leveret_engine::view::{
@@ -19,7 +20,7 @@ use crate::state::{NodeState, QueueCell, Turn, chunk_key};
 use crate::stats::{DropSpan, Stats};
 
 /// Takes the next block's worth of the messages that a scan visits.
-type TakeSlice = fn(&Queue, Seq, &[Seq]) -> Option<Slice>;
+type TakeSlice = fn(&Log, Seq, &[Seq]) -> Option<Slice>;
 
 /// The workbench's access to queues. Each call locks a queue for one block or one batch at a time.
 pub struct QueueBrowser {
@@ -80,13 +81,13 @@ impl QueueBrowser {
         Ok(QueueOutline {
             era: self.era(&queue)?,
             counts: queue.counts(),
-            ends: queue.level_ends(),
+            ends: queue.log().level_ends(),
         })
     }
 
     /// Like [`QueueOutline::ends`], with the messages that not all replicas have received yet.
     pub(crate) fn stored_ends(&self, queue: QueueId) -> Result<Vec<Seq>, WorkbenchError> {
-        let ends = self.cell(queue)?.queue.lock().next_positions();
+        let ends = self.cell(queue)?.queue.lock().log().next_positions();
         Ok(ends.into_iter().map(|(level, index)| Seq::new(level, index)).collect())
     }
 
@@ -101,7 +102,7 @@ impl QueueBrowser {
         store: &dyn MessageStore,
         visit: Visitor<'_>,
     ) -> Result<Scanned, WorkbenchError> {
-        self.scan_slices(Queue::slice, scan, store, visit)
+        self.scan_slices(Log::slice, scan, store, visit)
     }
 
     /// Like [`Self::scan`], for all stored messages, whatever their state.
@@ -115,13 +116,13 @@ impl QueueBrowser {
         store: &dyn MessageStore,
         visit: Visitor<'_>,
     ) -> Result<Scanned, WorkbenchError> {
-        self.scan_slices(Queue::stored_slice, scan, store, visit)
+        self.scan_slices(Log::stored_slice, scan, store, visit)
     }
 
     /// Tells a job's numbers that it has removed its messages with a serial below `serial`.
     pub(crate) fn note_moved_below(&self, queue: QueueId, serial: u64, numbers: &mut MoveNumbers) {
         if let Some(cell) = self.state.queues().get(queue) {
-            cell.queue.lock().note_moved_below(serial, numbers);
+            cell.queue.lock().log().note_moved_below(serial, numbers);
         }
     }
 
@@ -300,7 +301,7 @@ impl QueueBrowser {
         if cell.journal.is_deleted() {
             return Err(WorkbenchError::Stale);
         }
-        self.check_era(&queue, from.era).map(|()| take(&queue, from.seq, until))
+        self.check_era(&queue, from.era).map(|()| take(queue.log(), from.seq, until))
     }
 
     fn change<R>(

@@ -59,7 +59,7 @@ impl UnackedDeliveries<'_> {
     pub fn message(&self, queue: QueueId, position: Seq) -> Option<MessageOutline> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         self.with_led_queue(queue, |queue| {
-            let record = queue.record_at(position)?;
+            let record = queue.log().record_at(position)?;
             let body = record.body().bytes();
             Some(MessageOutline {
                 exchange: text(record.exchange()),

@@ -31,7 +31,7 @@ pub(super) fn replicated_log(cell: &QueueCell, now: Timestamp) -> Option<Replica
         epoch: status.epoch.0,
         last_index: log.end().index.0,
         written_index: log.durable().0,
-        applied_index: queue.last_op().unwrap_or_default().min(log.end().index).0,
+        applied_index: queue.log().last_op().unwrap_or_default().min(log.end().index).0,
         commit_index: replica.commit().0,
         snapshot_index: log.base().index.0,
         bytes: log.byte_len() as u64,
@@ -43,7 +43,7 @@ pub(super) fn replicated_log(cell: &QueueCell, now: Timestamp) -> Option<Replica
 /// Returns the op indexes of a queue without followers, or `None` if it emits no ops.
 pub(super) fn unreplicated_log(cell: &QueueCell, epoch: Epoch) -> Option<ReplicaLogView> {
     let queue = cell.queue.lock();
-    let (last, durable) = (queue.last_op()?.0, queue.last_durable_op()?.0);
+    let (last, durable) = (queue.log().last_op()?.0, queue.log().last_durable_op()?.0);
     Some(ReplicaLogView {
         epoch: epoch.0,
         last_index: last,
@@ -113,7 +113,7 @@ impl LeaderLog<'_> {
                 + counts.unacked_bytes
                 + counts.dead_bytes
                 + counts.delayed_bytes,
-            age_ms: self.queue.oldest_ready().map_or(0, |at| self.now.since(at)),
+            age_ms: self.queue.log().oldest_ready().map_or(0, |at| self.now.since(at)),
         }
     }
 

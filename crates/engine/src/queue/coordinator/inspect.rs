@@ -1,29 +1,20 @@
-//! Counts, sizes and views of a queue. Nothing here changes the state of a message.
+//! Counts and views that span the log and its delivery.
 
 use super::Queue;
-use crate::annotation::Reason;
-use crate::block::Block;
-use crate::ids::{ConsumerId, Seq, SeqRange};
+use crate::ids::{ConsumerId, Seq};
 use crate::queue::ConsumerView;
-use crate::queue::delivery::consumers::Consumer;
-use crate::queue::effects::{Budget, Delivery, Effects};
-use crate::queue::features::deduplication::DeduplicationWindow;
-use crate::queue::features::repeats::Repeats;
-use crate::queue::features::stream;
-use crate::queue::ranges::push_seq_ranges;
-use crate::queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
-use crate::queue::storage::level::Level;
-use crate::queue::storage::ops::{DropReason, ReturnCounts};
-use crate::queue::storage::slice::Slice;
-use crate::queue::storage::{peek, slice};
+use crate::queue::delivery::deliverer::Deliverer::{Stream, Work};
+use crate::queue::delivery::resting;
+use crate::queue::stats::{QueueCounts, QueueStats};
+use crate::queue::tracking::{OffsetLag, Tracking};
 #[cfg(test)]
 use crate::queue::{
     delivery::consumers::Consumers, delivery::work::groups::Groups, storage::messages::Messages,
 };
-use crate::record::Record;
 use crate::time::Timestamp;
+use crate::view::holders::Troubles;
 use crate::view::{MessageState, QueueFlow};
-use bytes::Bytes;
+use std::sync::Arc;
 
 /// Counts.
 impl Queue {
@@ -32,67 +23,100 @@ impl Queue {
     #[must_use]
     pub fn counts(&self) -> QueueCounts {
         QueueCounts {
-            ready: self.messages.ready().n,
-            ready_bytes: self.messages.ready().bytes,
-            unacked: self.messages.unacked().n,
-            unacked_bytes: self.messages.unacked().bytes,
-            in_flight: self.messages.in_flight().n,
-            dead: self.parked.dead().n,
-            dead_bytes: self.parked.dead().bytes,
-            delayed: self.parked.delayed().n,
-            delayed_bytes: self.parked.delayed().bytes,
-            consumers: self.consumer_count(),
+            ready: self.log.messages.ready().n,
+            ready_bytes: self.log.messages.ready().bytes,
+            unacked: self.log.messages.unacked().n,
+            unacked_bytes: self.log.messages.unacked().bytes,
+            in_flight: self.log.messages.in_flight().n,
+            dead: self.log.parked.dead().n,
+            dead_bytes: self.log.parked.dead().bytes,
+            delayed: self.log.parked.delayed().n,
+            delayed_bytes: self.log.parked.delayed().bytes,
+            consumers: match &self.delivery {
+                Work(work) => work.consumer_count(&self.log),
+                Stream(_) => self.delivery.consumers().map_or(0, |all| all.len()),
+            },
         }
     }
 
     /// Returns how many messages a deletion would drop: ready, unacknowledged or parked.
     #[must_use]
     pub fn n_messages(&self) -> u64 {
-        let counts = self.counts();
-        let unacked = if self.is_stream() { 0 } else { counts.unacked + counts.in_flight };
-        counts.ready + unacked + counts.dead + counts.delayed
-    }
-
-    /// Returns the number of requeued messages that wait for their delay to end. The messages of a
-    /// delayed message exchange are not among them.
-    #[must_use]
-    pub fn n_delayed_retries(&self) -> u64 {
-        self.parked.delayed_retries(&self.settings).n
+        self.log.n_messages()
     }
 
     /// Returns the cumulative message counters.
     #[must_use]
     pub fn stats(&self) -> &QueueStats {
-        &self.stats
+        &self.log.stats
     }
 
-    /// Returns the counters of messages that were dropped, purged or refused.
+    /// Returns the bytes of memory used by the messages and their index structures.
     #[must_use]
-    pub fn discarded(&self) -> Discarded {
-        self.discards.counts()
+    pub fn memory(&self) -> usize {
+        self.log.memory() + self.delivery.groups().map_or(0, |groups| groups.memory())
     }
 
     /// Whether the queue has message groups or sessions.
     #[must_use]
     pub fn has_groups(&self) -> bool {
-        self.groups.is_enabled()
+        self.delivery.groups().is_some_and(|groups| groups.is_enabled())
     }
 
     /// Returns the state of the queue's limits and consumers. Visits every consumer.
     #[must_use]
     pub fn flow(&self) -> QueueFlow {
-        let consumers = self.consumers.iter().flat_map(|consumers| consumers.iter());
+        let consumers =
+            self.delivery.consumers().into_iter().flat_map(|consumers| consumers.iter());
         QueueFlow {
             counts: self.counts(),
-            is_delivering: self.replica.is_serving(),
-            is_full: self.backlog().is_full(),
+            is_delivering: self.log.replica.is_serving(),
+            is_full: self.delivery.length_limits(&self.log).is_full(),
             consumers: consumers
                 .map(|(consumer, active)| {
-                    consumer.flow(active && self.holds_turn(consumer.spec.id))
+                    consumer.flow(active && self.delivery.holds_turn(consumer.spec.id))
                 })
                 .collect(),
-            groups: self.groups.flow(),
+            groups: self.delivery.groups().and_then(|groups| groups.flow()),
         }
+    }
+
+    /// Returns what keeps going wrong in the queue.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn troubles(&self, now: Timestamp) -> Troubles {
+        let consumers = self.delivery.consumers().into_iter().flat_map(|consumers| consumers.all());
+        let mut released = consumers.filter(|it| !it.is_cancelled() && resting::is_released(it));
+        let troubles = self.log.discards.troubles();
+        Troubles {
+            requeue_loop: troubles.and_then(|it| it.requeue_loop(&self.log.messages, now)),
+            lost_letters: troubles.and_then(|it| it.lost_letters()),
+            held_letters: troubles.and_then(|it| it.held_letters(now)),
+            released: released.next().map(|it| Arc::clone(&it.spec.tag)),
+        }
+    }
+
+    /// Returns the state of the message at a position, or `None` if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_of(&self, position: Seq) -> Option<MessageState> {
+        let at = position.index();
+        let level = self.log.messages.level(position.level()).filter(|level| level.is_live(at))?;
+        let marks = level.marks.as_deref();
+        Some(if self.is_stream() || level.first_ready(at..at + 1).is_some() {
+            MessageState::Ready
+        } else if marks.is_some_and(|marks| marks.death(at).is_some()) {
+            MessageState::DeadLetter
+        } else if let Some(due) = marks.and_then(|marks| marks.due(at)) {
+            MessageState::Delayed(due)
+        } else if marks.is_some_and(|marks| marks.held().contains(at)) {
+            MessageState::Moving
+        } else {
+            let n_unacked = self.log.messages.unacked().n;
+            let holds_all =
+                |it: &ConsumerView<'_>| n_unacked > 0 && u64::from(it.unacked) == n_unacked;
+            MessageState::Unacked(self.consumers().find(holds_all).map(|it| it.spec.tag.clone()))
+        })
     }
 }
 
@@ -100,24 +124,28 @@ impl Queue {
 impl Queue {
     /// Returns the consumers, oldest first.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerView<'_>> {
-        let all = self.consumers.iter().flat_map(|consumers| consumers.iter());
-        all.map(|(consumer, active)| consumer.view(active && self.holds_turn(consumer.spec.id)))
+        let all = self.delivery.consumers().into_iter().flat_map(|consumers| consumers.iter());
+        all.map(|(consumer, active)| {
+            consumer.view(active && self.delivery.holds_turn(consumer.spec.id))
+        })
     }
 
     /// Returns one consumer, unless it is unknown or cancelled.
     #[must_use]
     pub fn consumer(&self, id: ConsumerId) -> Option<ConsumerView<'_>> {
-        let consumers = self.consumers.as_ref()?;
+        let consumers = self.delivery.consumers()?;
         let key = consumers.key(id)?;
         let consumer = consumers.get(key).filter(|consumer| !consumer.is_cancelled())?;
-        Some(consumer.view(consumers.may_be_served(key) && self.holds_turn(id)))
+        Some(consumer.view(consumers.may_be_served(key) && self.delivery.holds_turn(id)))
     }
 
     /// Whether a consumer could receive a new message immediately.
     #[must_use]
     pub fn has_ready_consumer(&self) -> bool {
-        let consumers = self.consumers.as_ref().filter(|_| !self.replica.is_paused());
-        consumers.is_some_and(|consumers| consumers.eligible().next().is_some())
+        match &self.delivery {
+            Work(work) => work.has_ready_consumer(&self.log),
+            Stream(stream) => stream.has_ready_consumer(&self.log),
+        }
     }
 
     /// Whether the queue has no ready message and a consumer of priority 0 or more has room for
@@ -130,229 +158,39 @@ impl Queue {
     // rabbitmq: federated queues
     #[must_use]
     pub fn has_demand(&self) -> bool {
-        if !self.replica.is_serving()
-            || self.replica.is_paused()
-            || self.is_stream()
-            || !self.backlog().has_room_for_upstream()
-        {
-            return false;
+        match &self.delivery {
+            Work(work) => work.has_demand(&self.log),
+            Stream(_) => false,
         }
-        let has_credit = |consumer: &Consumer| {
-            consumer.spec.channel_credit.as_ref().is_none_or(|credit| credit.admits_no_ack())
-        };
-        let eligible = self.consumers.iter().flat_map(|consumers| consumers.eligible());
-        eligible.take_while(|consumer| consumer.spec.priority >= 0).any(has_credit)
     }
 
     /// Returns a consumer's next offset, or `None` if it is unknown or the queue is not a stream.
     #[must_use]
     pub fn next_offset_of(&self, consumer: ConsumerId) -> Option<u64> {
-        let consumers = self.consumers.as_ref().filter(|_| self.is_stream())?;
-        Some(consumers.find(consumer)?.reader.next())
-    }
-
-    /// Returns the consumer count that clients see. A quorum queue also counts each cancelled
-    /// consumer with unsettled messages, and each unsettled `basic.get`. With single active
-    /// consumer it does not count the waiting consumers.
-    // rabbitmq: seen with 4.3 and 3.10
-    fn consumer_count(&self) -> u32 {
-        let consumers = self.consumers.as_ref();
-        if !self.settings.quorum_consumers {
-            return consumers.map_or(0, |consumers| consumers.len());
+        match &self.delivery {
+            Work(_) => None,
+            Stream(stream) => stream.next_offset_of(consumer),
         }
-        if self.settings.single_active_consumer {
-            return consumers.map_or(0, |consumers| {
-                consumers.n_with_cancelled() - consumers.len().saturating_sub(1)
-            });
-        }
-        consumers.map_or(0, |consumers| consumers.n_with_cancelled()) + self.unsettled_gets
-    }
-}
-
-/// Messages.
-impl Queue {
-    /// Appends ready messages to `out`, one per entry and in delivery order, starting at `from` or
-    /// at the head. Returns the position to continue from if the budget ran out or a message must
-    /// be loaded from disk first. A message that waits to be forwarded counts as ready here.
-    pub fn peek(
-        &mut self,
-        from: Option<Seq>,
-        budget: Budget,
-        out: &mut Vec<Delivery>,
-        fx: &mut Effects,
-    ) -> Option<Seq> {
-        let forwards = self.forwards();
-        peek::read(&mut self.messages, forwards, from, budget, out, fx)
     }
 
-    /// Returns the number of messages that wait to be forwarded.
+    /// Returns the stored offsets of a stream, sorted by reference.
     #[doc(hidden)]
     #[must_use]
-    pub fn n_in_transfer(&self) -> u64 {
-        let levels = self.messages.iter().filter(|_| self.forwards());
-        let parked = levels.filter_map(|level| level.marks.as_ref()).flat_map(|marks| marks.dead());
-        let forwarded = parked.filter(|(reason, _)| *reason == DropReason::Rejected);
-        forwarded.map(|(_, range)| range.end - range.start).sum()
-    }
-
-    /// Returns the position after the last deliverable message of each priority.
-    #[must_use]
-    pub fn level_ends(&self) -> Vec<Seq> {
-        self.messages.iter().map(|level| Seq::new(level.priority, level.visible())).collect()
-    }
-
-    /// Returns the first block's worth of ready messages and delayed retries at or after `from` in
-    /// scan order. `until` is a result of [`Self::level_ends`]; messages that have arrived since
-    /// are left out. A message that waits to be forwarded counts as ready here.
-    #[must_use]
-    pub fn slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
-        slice::first(&self.messages, from, until, &self.parked, &self.settings, self.forwards())
-    }
-
-    /// Like [`Self::slice`], for all stored messages, whatever their state.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stored_slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
-        slice::first_stored(&self.messages, from, until, &self.settings)
-    }
-
-    /// Returns the state of the message at a position, or `None` if there is none.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn state_of(&self, position: Seq) -> Option<MessageState> {
-        let at = position.index();
-        let level = self.messages.level(position.level()).filter(|level| level.is_live(at))?;
-        let marks = level.marks.as_deref();
-        Some(if self.is_stream() || level.first_ready(at..at + 1).is_some() {
-            MessageState::Ready
-        } else if marks.is_some_and(|marks| marks.death(at).is_some()) {
-            MessageState::DeadLetter
-        } else if let Some(due) = marks.and_then(|marks| marks.due(at)) {
-            MessageState::Delayed(due)
-        } else if marks.is_some_and(|marks| marks.held().contains(at)) {
-            MessageState::Moving
-        } else {
-            let n_unacked = self.messages.unacked().n;
-            let holds_all =
-                |it: &ConsumerView<'_>| n_unacked > 0 && u64::from(it.unacked) == n_unacked;
-            MessageState::Unacked(self.consumers().find(holds_all).map(|it| it.spec.tag.clone()))
-        })
-    }
-
-    /// Returns the offsets of the oldest message and of the next message to be published.
-    #[must_use]
-    pub fn offsets(&self) -> (u64, u64) {
-        stream::offsets(&self.messages)
-    }
-
-    /// Returns the position of the next message for each priority.
-    #[must_use]
-    pub fn next_positions(&self) -> Vec<(u8, u64)> {
-        self.messages.iter().map(|level| (level.priority, level.next())).collect()
-    }
-
-    /// Returns the arrival time of the oldest ready message, or a slightly earlier time.
-    #[must_use]
-    pub fn oldest_ready(&self) -> Option<Timestamp> {
-        let heads = self
-            .messages
-            .iter()
-            .filter_map(|level| level.ready_head().and_then(|head| level.arrived_at(head.start)));
-        heads.min()
-    }
-
-    /// Returns, for each priority, the ranges of all stored messages (ready or not) and the
-    /// position of the next message.
-    pub fn live_ranges(&self) -> impl Iterator<Item = (u8, Vec<SeqRange>, Seq)> {
-        self.messages.iter().map(|level| {
-            let mut ranges = Vec::new();
-            for range in level.live_ranges().iter() {
-                push_seq_ranges(level.priority, range, &mut ranges);
-            }
-            (level.priority, ranges, Seq::new(level.priority, level.next()))
-        })
-    }
-
-    /// Returns the return counts of all messages that were returned at least once. Empty unless the
-    /// queue counts deliveries.
-    pub fn delivery_counts(&self) -> impl Iterator<Item = (Seq, ReturnCounts)> {
-        self.messages.iter().flat_map(|level| {
-            let marks = level.marks.iter().flat_map(|marks| marks.all_returns());
-            marks.map(|(at, n)| (Seq::new(level.priority, at), n))
-        })
-    }
-
-    /// Returns the reasons of all messages that have one.
-    pub fn reasons(&self) -> impl Iterator<Item = (Seq, &Reason)> {
-        self.messages.reasons()
-    }
-
-    /// Returns the delayed messages, soonest first: position, due time, and the record if it is in
-    /// memory.
-    pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
-        self.parked.timers().map(|(at, position)| {
-            let (level, index) = (self.messages.level(position.level()), position.index());
-            let piece = level.and_then(|level| level.piece(index..index + 1));
-            (position, at, piece.map(|piece| piece.block.record(piece.first)))
-        })
-    }
-
-    /// Returns a copy of the ready messages that are in memory, in order.
-    #[must_use]
-    pub fn ready_messages(&self) -> Block {
-        let mut all = Block::new();
-        for level in self.messages.iter() {
-            for piece in level.ready_ranges().flat_map(|range| level.pieces(range)) {
-                all.append_from(piece.block, piece.records());
-            }
+    pub fn offset_lags(&self, now: Timestamp) -> Vec<OffsetLag> {
+        match &self.delivery {
+            Work(_) => Vec::new(),
+            Stream(stream) => stream.offset_lags(&self.log, now),
         }
-        all
     }
-}
 
-/// Memory.
-impl Queue {
-    /// Returns how many messages are in memory and how many are persistent. Visits the warm
-    /// blocks, and every message of a block that mixes persistent and transient messages.
+    /// Returns the offsets, sequences and groups of a stream. Only its leader knows groups.
+    #[doc(hidden)]
     #[must_use]
-    pub fn residence(&self) -> QueueResidence {
-        let mut sum = QueueResidence::default();
-        self.messages.iter().for_each(|level| level.add_residence(&mut sum));
-        let first = self.messages.iter().find(|level| level.ready_head().is_some());
-        sum.head_timestamp = first.and_then(Level::head_timestamp);
-        sum.segments = self.stream.as_ref().map_or(0, |stream| stream.segments.count());
-        sum.disk_reads = self.disk.n_reads();
-        sum.disk_writes = self.log.n_writes();
-        sum
-    }
-
-    /// Returns the bytes of memory used by the messages and their index structures.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        let repeats = self.seen.repeats().map_or(0, Repeats::memory);
-        let seen = repeats
-            + self.reference_memory()
-            + self.seen.window().map_or(0, DeduplicationWindow::memory);
-        let levels: usize = self.messages.iter().map(Level::memory).sum();
-        levels + seen + self.parked.memory() + self.groups.memory() + self.messages.reason_bytes()
-    }
-
-    /// Returns the memory of the resident blocks in bytes, which is the most that paging can free.
-    #[must_use]
-    pub fn block_memory(&self) -> usize {
-        self.messages.blocks().map(Block::memory).sum::<usize>() + self.parked.memory()
-    }
-
-    /// Returns the in-memory bodies that are held by reference. Other queues may share them.
-    pub fn shared_bodies(&self) -> impl Iterator<Item = &Bytes> {
-        self.messages.blocks().flat_map(Block::shared_bodies)
-    }
-
-    /// Returns the number of paged-out messages and their estimated body bytes.
-    #[must_use]
-    pub fn paged_out(&self) -> (u64, u64) {
-        let paged_out = self.messages.iter().map(|level| level.paged_out_amount());
-        paged_out.fold((0, 0), |(n, bytes), paged_out| (n + paged_out.n, bytes + paged_out.bytes))
+    pub fn tracking(&self, now: Timestamp) -> Option<Tracking> {
+        match &self.delivery {
+            Work(_) => None,
+            Stream(stream) => stream.tracking(&self.log, now),
+        }
     }
 }
 
@@ -360,18 +198,18 @@ impl Queue {
 #[cfg(test)]
 impl Queue {
     pub(in crate::queue) fn messages(&self) -> &Messages {
-        &self.messages
+        &self.log.messages
     }
 
     pub(in crate::queue) fn messages_mut(&mut self) -> &mut Messages {
-        &mut self.messages
+        &mut self.log.messages
     }
 
     pub(in crate::queue) fn all_consumers(&self) -> Option<&Consumers> {
-        self.consumers.as_deref()
+        self.delivery.consumers()
     }
 
     pub(in crate::queue) fn groups(&self) -> &Groups {
-        &self.groups
+        self.delivery.groups().unwrap()
     }
 }

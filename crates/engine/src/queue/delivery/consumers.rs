@@ -10,9 +10,12 @@ pub(in crate::queue) mod consumer;
 mod pace;
 
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
+use crate::queue::Settle;
 use crate::queue::delivery::grant::Watch;
 use crate::queue::delivery::reader::Reader;
+use crate::queue::log::Log;
 use crate::queue::ranges::positions;
+use crate::queue::storage::paging::HeadNeed;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
 use std::cmp::Reverse;
@@ -140,6 +143,16 @@ impl Consumers {
 
     pub(in crate::queue) fn find(&self, id: ConsumerId) -> Option<&Consumer> {
         self.get(self.key(id)?)
+    }
+
+    /// Returns a consumer unless it is cancelled.
+    pub(in crate::queue) fn running(&self, id: ConsumerId) -> Option<&Consumer> {
+        self.find(id).filter(|consumer| !consumer.cancelled)
+    }
+
+    /// Returns the keys of the consumers that are not cancelled, oldest first.
+    pub(in crate::queue) fn keys(&self) -> Vec<u32> {
+        self.iter().filter_map(|(it, _)| self.key(it.spec.id)).collect()
     }
 
     pub(in crate::queue) fn find_mut(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
@@ -406,6 +419,15 @@ impl Consumers {
         in_turn.filter(|consumer| consumer.room() > 0)
     }
 
+    pub(in crate::queue) fn any_eligible(&self) -> bool {
+        self.eligible().next().is_some()
+    }
+
+    /// Returns how soon a consumer may ask for the next messages.
+    pub(in crate::queue) fn head_need(&self) -> HeadNeed {
+        if self.all().any(|consumer| consumer.room() > 0) { HeadNeed::Now } else { HeadNeed::Later }
+    }
+
     /// Calls `serve` for the next consumer in turn; `serve` returns whether the channel refused it
     /// credit. The consumer then moves to the back of its ring, or leaves the ring if it was
     /// refused or was already full.
@@ -523,4 +545,17 @@ impl Consumers {
     pub(in crate::queue) fn all_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
         self.entries.iter_mut().flatten()
     }
+}
+
+/// Records a requeue, to find the messages that keep coming back.
+#[cold]
+pub(super) fn sample_requeue(
+    log: &mut Log,
+    consumers: Option<&Consumers>,
+    settle: &Settle,
+    now: Timestamp,
+) {
+    let by = consumers.zip(settle.consumer).and_then(|(all, id)| all.find(id));
+    let by = by.map(|consumer| &consumer.spec);
+    log.discards.troubles_mut().note_requeue(settle.range, by, &log.messages, now);
 }

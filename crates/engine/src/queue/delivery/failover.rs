@@ -5,30 +5,16 @@
 //! auto-delete, `x-expires`, exclusive use and the single active consumer. When its node reports
 //! back, it resumes with the messages that its client really holds.
 
-use super::consumers::{Consumer, ConsumerSpec, Consumers};
+use super::consumers::Consumers;
 use super::credit::ChannelCredit;
 use super::grant::Grant;
 use crate::ids::{ConsumerId, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::features::stream::StreamOffset;
 use crate::queue::replica::Replica;
-use crate::settings::QueueSettings;
 use std::sync::Arc;
 
-/// Whether other nodes may have consumers that the queue does not know yet. A greater value
-/// restricts the queue more.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConsumerWait {
-    /// All consumers are known.
-    #[default]
-    None,
-    /// Some may be missing, so the queue is not deleted for being unused.
-    KeepQueue,
-    /// As `KeepQueue`, and no message is assigned, expired or dropped: a missing consumer may hold
-    /// it, or may be the single active consumer.
-    HoldDeliveries,
-}
+pub use crate::queue::replica::ConsumerWait;
 
 /// The state of a consumer that existed before a link reset or a leader change.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,24 +25,6 @@ pub struct Resumed<'a> {
     pub lost: &'a [SeqRange],
     /// Whether it has been served, which makes it the single active consumer again.
     pub was_active: bool,
-}
-
-/// Returns the specs with which the consumers resume on a new leader, and gives their credit back.
-/// A stream consumer's spec starts at its current offset.
-pub(in crate::queue) fn detach(
-    consumers: &Consumers,
-    settings: &QueueSettings,
-) -> Vec<ConsumerSpec> {
-    let resume_spec = |consumer: &Consumer| {
-        let mut spec = consumer.spec.clone();
-        if settings.stream.is_some() {
-            spec.read.from = StreamOffset::At(consumer.reader.next());
-        }
-        spec
-    };
-    let specs = consumers.iter().map(|(consumer, _)| resume_spec(consumer)).collect();
-    consumers.give_all_credit_back();
-    specs
 }
 
 /// Returns the [established active consumer](Queue::established_active_consumer).

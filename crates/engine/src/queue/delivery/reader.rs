@@ -1,7 +1,8 @@
 //! The position from which a consumer reads a stream. Hot path.
 
 use crate::limits::STREAM_SCAN_RECORDS;
-use crate::queue::features::stream::{LEVEL, Segments, StreamFilter, StreamOffset, offsets};
+use crate::queue::features::stream::{LEVEL, StreamFilter, StreamOffset};
+use crate::queue::log::Log;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::slot::Piece;
@@ -24,13 +25,9 @@ pub(in crate::queue) struct Reader {
 
 impl Reader {
     /// Creates the reader for a new consumer.
-    pub(in crate::queue) fn new(
-        from: StreamOffset,
-        messages: &Messages,
-        segments: Option<&Segments>,
-        now: Timestamp,
-    ) -> Self {
-        let ((first, _), level) = (offsets(messages), messages.level(LEVEL));
+    pub(in crate::queue) fn new(from: StreamOffset, log: &Log, now: Timestamp) -> Self {
+        let (first, _) = log.offsets();
+        let level = log.messages.level(LEVEL);
         // Messages that are not yet durable count as future messages.
         let end = level.map_or(0, |level| level.visible());
         // Such a reader starts at the last block that began before the time.
@@ -41,7 +38,8 @@ impl Reader {
         let next = match from {
             StreamOffset::First => first,
             StreamOffset::Last => {
-                segments.map_or(first, Segments::last_batch).clamp(first, end.max(first))
+                let last_batch = log.tables.stream().map_or(first, |it| it.segments.last_batch());
+                last_batch.clamp(first, end.max(first))
             }
             StreamOffset::Next => end,
             StreamOffset::At(offset) => offset.max(first),

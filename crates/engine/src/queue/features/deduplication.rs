@@ -16,7 +16,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::effects::ConfirmRun;
+use crate::queue::features::repeats::Screening;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::{OpIndex, QueueOp};
@@ -24,7 +24,6 @@ use crate::settings::Deduplication;
 use crate::time::Timestamp;
 use foldhash::{HashMap, HashSet};
 use leveret_codec::Properties;
-use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
@@ -231,16 +230,15 @@ impl DeduplicationWindow {
 
 /// Decisions of the leader, and recovery.
 impl DeduplicationWindow {
-    /// Counts the leading records from `from` that duplicate neither a remembered key nor each
-    /// other.
-    pub(in crate::queue) fn n_unseen(
+    /// Admits the leading `records` that duplicate neither a remembered key nor each other.
+    pub(in crate::queue) fn judge(
         &mut self,
         queue: &str,
         block: &Block,
-        from: u32,
+        records: Range<u32>,
         messages: &Messages,
         now: Timestamp,
-    ) -> u32 {
+    ) -> Screening {
         self.forget_expired(now);
         let has_died =
             |at: Seq| messages.marks_of(at).is_some_and(|marks| marks.death(at.index()).is_some());
@@ -251,7 +249,10 @@ impl DeduplicationWindow {
         let is_fresh = |at: &u32| {
             self.key_at(queue, block, *at).is_none_or(|key| !is_seen(&key) && fresh.insert(key))
         };
-        (from..block.len()).take_while(is_fresh).count() as u32
+        match records.take_while(is_fresh).count() {
+            0 => Screening::Duplicate,
+            n => Screening::Admit(n as u32),
+        }
     }
 
     /// Returns the op that remembers the keys of a block at position `first`, if it has any.
@@ -315,22 +316,4 @@ impl DeduplicationWindow {
 fn remember_op(keys: impl IntoIterator<Item = SeenKey>) -> Option<QueueOp> {
     let keys: Box<[SeenKey]> = keys.into_iter().collect();
     (!keys.is_empty()).then_some(QueueOp::Remember(keys))
-}
-
-/// Returns the confirm runs for `records`, renumbered for a block that holds only those records.
-pub(in crate::queue) fn part_of(
-    confirms: &[ConfirmRun],
-    records: Range<u32>,
-) -> SmallVec<[ConfirmRun; 2]> {
-    let part = |run: &ConfirmRun| {
-        let start = run.first_record.max(records.start);
-        let end = (run.first_record + run.n).min(records.end);
-        (start < end).then(|| ConfirmRun {
-            first_record: start - records.start,
-            n: end - start,
-            channel: run.channel,
-            first_tag: run.first_tag + u64::from(start - run.first_record),
-        })
-    };
-    confirms.iter().filter_map(part).collect()
 }

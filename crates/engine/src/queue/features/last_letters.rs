@@ -1,13 +1,12 @@
 //! [`LastLetters`]: the at-most-once dead letters that a deleted queue has yet to send.
 
-use std::collections::VecDeque;
-use std::ops::Range;
-
-use super::steps;
 use crate::ids::SeqRange;
+use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::storage::messages::Messages;
+use std::collections::VecDeque;
+use std::ops::Range;
 
 /// The positions of a closed queue's dead letters, in the order in which they leave.
 #[derive(Debug)]
@@ -45,7 +44,7 @@ impl LastLetters {
     ) -> Vec<SeqRange> {
         let mut sent = Vec::new();
         while n_max > 0
-            && !steps::is_full(&fx.dead_letters)
+            && !deaths::is_whole_step(&fx.dead_letters)
             && let Some((priority, range)) = self.unsent.front_mut()
         {
             let Some(level) = messages.level_mut(*priority) else {

@@ -32,6 +32,7 @@ use crate::record::send_id::MoveNumber;
 use crate::seq::RangeSet;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
+use bytes::Bytes;
 use letters::Letters;
 use read_ahead::{DueKey, ReadAhead};
 use recent::RecentReads;
@@ -215,7 +216,7 @@ impl Parked {
             if let Some(at) = messages.index_of(first.level())
                 && recent::is_spent(&messages[at], first.index(), &parked.letters)
             {
-                messages.evict(at, first.index(), self);
+                self.evict(messages, at, first.index());
             }
         }
     }
@@ -286,8 +287,30 @@ impl Parked {
         parked.loading.extract_if(range.first..range.end(), |_, _| true).for_each(drop);
     }
 
+    /// Calls [`Messages::evict`], and follows the change of the byte counts.
+    pub(in crate::queue) fn evict(
+        &mut self,
+        messages: &mut Messages,
+        at: usize,
+        first: u64,
+    ) -> Option<(usize, bool)> {
+        messages.evict(at, first, |before, after| self.recount(before, after))
+    }
+
+    /// Calls [`Messages::load`], and follows the change of the byte counts.
+    pub(in crate::queue) fn load(
+        &mut self,
+        messages: &mut Messages,
+        at: usize,
+        first: u64,
+        live: &Range<u64>,
+        data: &Bytes,
+    ) -> bool {
+        messages.load(at, first, live, data, |before, after| self.recount(before, after))
+    }
+
     /// Adjusts the totals after the byte counts of a block switched between exact and estimated.
-    pub(in crate::queue) fn recount(&mut self, before: &Finished, after: &Finished) {
+    fn recount(&mut self, before: &Finished, after: &Finished) {
         if let Some(parked) = &mut self.0 {
             parked.dead = parked.dead + after.dead - before.dead;
             parked.delayed = parked.delayed + after.delayed - before.delayed;

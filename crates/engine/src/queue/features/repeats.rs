@@ -16,6 +16,7 @@ use crate::wire::{Corrupt, Reader, put_varint};
 use foldhash::HashSet;
 use leveret_model::queue::OpIndex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// The approximate memory of a run in the three trees, in bytes.
 const RUN_BYTES: usize = 200;
@@ -120,14 +121,13 @@ impl Order {
 
 /// The leader's decision about the next records of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::queue) enum Verdict {
+pub(in crate::queue) enum Screening {
     /// This many are published.
-    New(u32),
+    Admit(u32),
     /// The first one repeats a message that the queue has accepted.
-    Repeat,
-    /// The first one is refused, because the queue cannot tell whether it is a repeat, or could
-    /// not for an earlier one.
-    Outdated,
+    Duplicate,
+    /// This many are refused, for example because the queue cannot tell whether they are repeats.
+    Refuse(u32),
 }
 
 impl Repeats {
@@ -149,28 +149,34 @@ impl Repeats {
         self.len() * RUN_BYTES
     }
 
-    /// Decides about the records from `from` on. A client's repeat restarts the lifetime of its id.
-    pub(in crate::queue) fn judge(&mut self, block: &Block, from: u32, now: Timestamp) -> Verdict {
+    /// Decides about the leading `records`. A client's repeat restarts the lifetime of its id.
+    pub(in crate::queue) fn judge(
+        &mut self,
+        block: &Block,
+        records: Range<u32>,
+        now: Timestamp,
+    ) -> Screening {
+        let Range { start: from, end } = records;
         let mut in_batch = HashSet::default();
-        for at in from..block.len() {
+        for at in from..end {
             let Some(id) = SendId::of(block.record(at).sections()) else { continue };
             let known = self.find(id);
             if known.is_none() && !self.is_outdated(id) && !in_batch.contains(&Name::of(id)) {
-                if at + 1 < block.len() {
+                if at + 1 < end {
                     in_batch.insert(Name::of(id));
                 }
                 continue;
             }
             if at > from {
-                return Verdict::New(at - from);
+                return Screening::Admit(at - from);
             }
-            let Some((name, run)) = known else { return Verdict::Outdated };
+            let Some((name, run)) = known else { return Screening::Refuse(1) };
             if id.moved.is_none() {
                 self.insert(name, Run { seen_at: now, ..run });
             }
-            return Verdict::Repeat;
+            return Screening::Duplicate;
         }
-        Verdict::New(block.len() - from)
+        Screening::Admit(end - from)
     }
 
     /// Returns the last run of the sender that does not begin after the id's key.

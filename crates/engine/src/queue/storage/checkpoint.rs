@@ -33,11 +33,8 @@ use crate::format::QueueFormat;
 use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::features::deduplication::DeduplicationWindow;
-use crate::queue::features::repeats::Repeats;
-use crate::queue::features::session_states::SessionStates;
 use crate::queue::features::stream;
-use crate::queue::features::stream::Stream;
+use crate::queue::features::tables::Tables;
 use crate::queue::storage::legacy;
 use crate::queue::storage::legacy::FoldedParts;
 use crate::queue::storage::stored::SeenKey;
@@ -90,10 +87,7 @@ pub(in crate::queue) struct Checkpointer<'a> {
 /// The state that a checkpoint stores besides that of the messages.
 #[derive(Clone, Copy)]
 pub(in crate::queue) struct StateSources<'a> {
-    pub(in crate::queue) dedup: Option<&'a DeduplicationWindow>,
-    pub(in crate::queue) repeats: Option<&'a Repeats>,
-    pub(in crate::queue) stream: Option<&'a Stream>,
-    pub(in crate::queue) session_states: Option<&'a SessionStates>,
+    pub(in crate::queue) tables: &'a Tables,
     /// The last op.
     pub(in crate::queue) last: OpIndex,
     pub(in crate::queue) format: QueueFormat,
@@ -152,8 +146,7 @@ impl Checkpointer<'_> {
     }
 
     fn entry_cost(&self) -> u64 {
-        let StateSources { dedup, repeats, session_states, stream, .. } = self.sources;
-        entry_cost(self.messages, dedup, repeats, session_states, stream)
+        entry_cost(self.messages, self.sources.tables)
     }
 }
 
@@ -174,12 +167,15 @@ impl StateSources<'_> {
         });
         let parts = Parts {
             amended: amended.collect(),
-            repeats: self.repeats.cloned().unwrap_or_default(),
+            repeats: self.tables.repeats().cloned().unwrap_or_default(),
             inherited_failures: inherited.collect(),
-            session_states: self.session_states.cloned().unwrap_or_default(),
+            session_states: self.tables.session_states().cloned().unwrap_or_default(),
             reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
-            segments: self.stream.map(|it| it.segments.stored(stream::offsets(messages).1)),
-            references: self.stream.map(|it| it.references.clone()).unwrap_or_default(),
+            segments: self
+                .tables
+                .stream()
+                .map(|it| it.segments.stored(stream::offsets(messages).1)),
+            references: self.tables.stream().map(|it| it.references.clone()).unwrap_or_default(),
         };
         let (version, mut folded) = match self.format {
             QueueFormat::Legacy => (legacy::CHECKPOINT_VERSION, legacy::fold(&parts)),
@@ -215,8 +211,8 @@ impl StateSources<'_> {
                 ChunkScope::AnyReplica => write_gone(level, out),
             }
         }
-        let n_keys = folded.keys.len() + self.dedup.as_ref().map_or(0, |seen| seen.n_keys());
-        let seen = self.dedup.iter().flat_map(|it| it.all());
+        let n_keys = folded.keys.len() + self.tables.window().map_or(0, |seen| seen.n_keys());
+        let seen = self.tables.window().into_iter().flat_map(|it| it.all());
         write_seen(folded.keys.into_iter().chain(seen), n_keys, out);
         if version >= VERSION_PARTS {
             parts.write(out);

@@ -14,10 +14,7 @@ use crate::queue::Queue;
 use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
-use crate::queue::features::deduplication::DeduplicationWindow;
-use crate::queue::features::repeats::Repeats;
-use crate::queue::features::session_states::SessionStates;
-use crate::queue::features::stream::Stream;
+use crate::queue::features::tables::Tables;
 use crate::queue::ranges::positions;
 use crate::queue::storage::stored::Checkpoint;
 use crate::settings::QueueSettings;
@@ -59,7 +56,7 @@ struct DiskState {
     n_sweeps_skipped: u32,
     /// Whether the head was paged out, and no consumer has had credit since.
     is_head_evicted: bool,
-    /// See [`Queue::set_short_of_memory`].
+    /// See `Log::set_short_of_memory`.
     is_short_of_memory: bool,
     /// Settled messages to dead-letter in this order, once the first is loaded.
     waiting: VecDeque<(SeqRange, DropReason)>,
@@ -205,19 +202,10 @@ pub(in crate::queue) fn waiting_parts(level: &Level, range: SeqRange) -> Vec<(Ra
 }
 
 /// Returns the part of a checkpoint's cost that its keys and per-message entries explain.
-pub(in crate::queue) fn entry_cost(
-    messages: &Messages,
-    dedup: Option<&DeduplicationWindow>,
-    repeats: Option<&Repeats>,
-    session_states: Option<&SessionStates>,
-    stream: Option<&Stream>,
-) -> u64 {
-    let n_keys = dedup.map_or(0, DeduplicationWindow::n_keys) + repeats.map_or(0, Repeats::len);
+pub(in crate::queue) fn entry_cost(messages: &Messages, tables: &Tables) -> u64 {
     let n_entries = messages.iter().map(|level| {
         level.n_warm_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable())
     });
-    let keys_cost = n_keys as u64 * KEY_COST + messages.reason_bytes() as u64;
-    let states_cost = session_states.map_or(0, SessionStates::memory) as u64;
-    let references_cost = stream.map_or(0, |stream| stream.references.memory()) as u64;
-    keys_cost + states_cost + references_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
+    let keys_cost = tables.n_keys() as u64 * KEY_COST + messages.reason_bytes() as u64;
+    keys_cost + tables.state_memory() as u64 + n_entries.sum::<usize>() as u64 * ENTRY_COST
 }

@@ -20,3 +20,9 @@ pub(in crate::queue) fn load_from(level: &mut Level, position: u64, fx: &mut Eff
     let n = 1 + ahead.count();
     level.request_chunks(position, n, &mut fx.loads);
 }
+
+/// Whether the head of a level is being loaded, for which a step may wait.
+pub(in crate::queue) fn is_head_loading(level: &Level) -> bool {
+    let slot = level.ready_head().and_then(|head| level.slot(head.start));
+    slot.and_then(|slot| slot.chunk_ref.as_ref()).is_some_and(|chunk| chunk.loading)
+}

@@ -11,7 +11,6 @@ use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::features::parked::Parked;
 use crate::queue::ranges::{positions, push_seq_ranges, seq_range};
 use crate::queue::stats::Amount;
 use crate::queue::storage::annotations::Annotations;
@@ -242,12 +241,12 @@ impl Messages {
         &mut self,
         at: usize,
         first: u64,
-        parked: &mut Parked,
+        recount_parked: impl FnOnce(&Finished, &Finished),
     ) -> Option<(usize, bool)> {
         let range = self.levels[at].slot(first)?.positions();
         let before = self.levels[at].amounts_by_state(&range);
         let gone = self.levels[at].evict(first);
-        self.recount(at, &range, before, parked);
+        self.recount(at, &range, before, recount_parked);
         gone
     }
 
@@ -259,25 +258,31 @@ impl Messages {
         first: u64,
         live: &Range<u64>,
         data: &Bytes,
-        parked: &mut Parked,
+        recount_parked: impl FnOnce(&Finished, &Finished),
     ) -> bool {
         let before = self.levels[at].amounts_by_state(live);
         let is_loaded = self.levels[at].load(first, data).is_ok();
         if is_loaded {
-            self.recount(at, live, before, parked);
+            self.recount(at, live, before, recount_parked);
         }
         is_loaded
     }
 
     /// Adjusts the queue's totals after the byte counts of a range switched between exact and
     /// estimated.
-    fn recount(&mut self, at: usize, range: &Range<u64>, before: Finished, parked: &mut Parked) {
+    fn recount(
+        &mut self,
+        at: usize,
+        range: &Range<u64>,
+        before: Finished,
+        recount_parked: impl FnOnce(&Finished, &Finished),
+    ) {
         let after = self.levels[at].amounts_by_state(range);
         // Outstanding messages are unacknowledged, or else assigned and so in memory with an
         // unchanged count.
         self.ready = self.ready + after.ready - before.ready;
         self.unacked = self.unacked + after.outstanding - before.outstanding;
-        parked.recount(&before, &after);
+        recount_parked(&before, &after);
     }
 
     /// Returns the level for a priority, creating it if needed.

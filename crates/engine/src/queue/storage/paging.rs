@@ -10,14 +10,10 @@ use super::sparse;
 use crate::limits::LARGE_BLOCK_BYTES;
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::delivery::consumers::Consumers;
-use crate::queue::delivery::stream::readers;
-use crate::queue::delivery::work::groups::Groups;
-use crate::queue::effects::Effects;
 use crate::queue::features::parked::Parked;
-use crate::queue::storage::loads::{READ_AHEAD, load_from};
+use crate::queue::storage::loads::READ_AHEAD;
 use crate::queue::storage::stored::Checkpoint;
-use crate::settings::QueueSettings;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -36,19 +32,29 @@ pub struct PagedOut {
 pub(in crate::queue) struct Pager<'a> {
     pub(in crate::queue) checkpointer: Checkpointer<'a>,
     pub(in crate::queue) parked: &'a mut Parked,
-    pub(in crate::queue) consumers: Option<&'a Consumers>,
-    pub(in crate::queue) groups: &'a Groups,
-    pub(in crate::queue) settings: &'a QueueSettings,
+    pub(in crate::queue) needs: Needs,
 }
 
-/// Assigned positions, with their priority.
-type Assigned = Vec<(u8, Range<u64>)>;
+/// The messages that are about to be delivered, and so should stay in memory.
+#[derive(Default)]
+pub(in crate::queue) struct Needs {
+    /// The level index and position of each place from which delivery continues.
+    pub(in crate::queue) heads: SmallVec<[(usize, u64); 2]>,
+    pub(in crate::queue) head_need: HeadNeed,
+    /// The positions that are assigned and not yet taken, with their priority.
+    pub(in crate::queue) assigned: Vec<(u8, Range<u64>)>,
+    /// Whether the oldest blocks are needed last, instead of the newest.
+    pub(in crate::queue) evicts_oldest_first: bool,
+}
 
-/// What must stay in memory.
-struct Pinned {
-    /// The slots that consumers need next, by level index and first position.
-    heads: Vec<(usize, u64)>,
-    assigned: Assigned,
+/// How soon the blocks at the heads are needed.
+#[derive(Clone, Copy, Default)]
+pub(in crate::queue) enum HeadNeed {
+    #[default]
+    None,
+    /// A consumer without credit may never ask, so the blocks stay only if none is large.
+    Later,
+    Now,
 }
 
 impl Pager<'_> {
@@ -60,12 +66,11 @@ impl Pager<'_> {
         let mut out = PagedOut::default();
         let mut to_flush = BTreeSet::new();
         let mut planned = 0;
-        let assigned = self.assigned();
         let ahead: &[usize] =
             if self.needs_head() { &[READ_AHEAD + 1, 1] } else { &[READ_AHEAD + 1, 1, 0] };
         for ahead in ahead {
             let left = bytes.saturating_sub(out.freed + out.leaving + planned);
-            for (at, first) in self.eviction_candidates(&assigned, *ahead, left, may_flush) {
+            for (at, first) in self.eviction_candidates(*ahead, left, may_flush) {
                 if to_flush.contains(&(at, first)) {
                     continue;
                 }
@@ -135,7 +140,7 @@ impl Pager<'_> {
         }))
     }
 
-    /// Does the work of [`Queue::replace_damaged_chunks`].
+    /// Does the work of `Log::replace_damaged_chunks`.
     pub(in crate::queue) fn replace_damaged_chunks(&mut self) -> Checkpoint {
         self.checkpointer.checkpoint_with(|level, number, chunks| {
             let damaged = level.warm_slots().filter(|slot| slot.awaits_replacement());
@@ -171,7 +176,6 @@ impl Pager<'_> {
     /// long queue most blocks are already paged out, and the resident ones are at the tail.
     fn eviction_candidates(
         &self,
-        assigned: &Assigned,
         ahead: usize,
         bytes: usize,
         may_flush: bool,
@@ -181,9 +185,8 @@ impl Pager<'_> {
         let slots = self.checkpointer.messages.iter().enumerate().rev();
         let slots =
             slots.flat_map(|(at, level)| level.warm_slots().rev().map(move |slot| (at, slot)));
-        // Stream readers are usually near the end, so a stream evicts its oldest blocks first.
         let mut slots: Box<dyn Iterator<Item = _>> = match self.checkpointer.messages.first() {
-            Some(level) if self.settings.stream.is_some() => {
+            Some(level) if self.needs.evicts_oldest_first => {
                 Box::new(level.warm_slots().map(|slot| (0, slot)))
             }
             _ => Box::new(slots),
@@ -195,7 +198,7 @@ impl Pager<'_> {
             let leaving = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.leaving);
             let key = (at, slot.first());
             let is_kept = leaving || slot.awaits_replacement() || (!may_flush && slot.can_flush());
-            if !is_kept && !near.contains(&key) && !self.is_assigned(key, assigned) {
+            if !is_kept && !near.contains(&key) && !self.is_assigned(key) {
                 found += slot.memory();
                 all.push(key);
             }
@@ -203,79 +206,49 @@ impl Pager<'_> {
         all
     }
 
-    /// Returns the next `n` slots to be delivered from. A stream has `n` per reader. A quorum queue
-    /// has `n` per priority, because messages expire at the head of each. Message groups add `n`
-    /// at the end of their look-ahead.
+    /// Returns the next `n` slots to be delivered from, at each head.
     fn near_head(&self, n: usize) -> Vec<(usize, u64)> {
         let messages = &*self.checkpointer.messages;
-        if self.settings.stream.is_some() {
-            let is_short = self.checkpointer.disk.is_short_of_memory();
-            let readers = self.consumers.into_iter().flat_map(Consumers::all);
-            let readers = readers.filter(|reader| !is_short || reader.room() > 0);
-            return readers::near_readers(messages, readers, n);
-        }
-        let n_heads = if self.settings.quorum_consumers { messages.len() } else { 1 };
-        let heads = messages.iter().enumerate();
-        let heads = heads.filter_map(|(at, level)| Some((at, level.ready_head()?)));
-        let heads = heads.take(n_heads).map(|(at, head)| (at, head.start));
-        let slots = heads.chain(self.groups.scan_position(messages)).flat_map(|(at, position)| {
+        let slots = self.needs.heads.iter().flat_map(|&(at, position)| {
             let slots = messages[at].slots_from(position);
             slots.take(n).map(move |slot| (at, slot.first()))
         });
         slots.collect()
     }
 
-    /// Returns the ranges that are assigned and not yet taken.
-    fn assigned(&self) -> Assigned {
-        self.consumers.map(Consumers::assigned_ranges).unwrap_or_default()
-    }
-
-    fn is_assigned(&self, (at, first): (usize, u64), assigned: &Assigned) -> bool {
+    fn is_assigned(&self, (at, first): (usize, u64)) -> bool {
         let level = &self.checkpointer.messages[at];
         let end = level.slot(first).map_or(first, |slot| slot.end());
-        assigned.iter().any(|(priority, range)| {
+        self.needs.assigned.iter().any(|(priority, range)| {
             *priority == level.priority && range.start < end && range.end > first
         })
     }
 
-    /// Whether the head stays in memory for the consumers. A large one does only while one of them
-    /// could take it, because one without credit may never ask. While the node is short of memory,
-    /// that holds for any head.
+    /// Whether the heads stay in memory.
     fn needs_head(&self) -> bool {
-        if self.checkpointer.disk.is_short_of_memory() && self.settings.stream.is_none() {
-            return self.consumers.is_some_and(|consumers| consumers.eligible().next().is_some());
-        }
         let is_large = |(at, first): (usize, u64)| {
             let slot = self.checkpointer.messages[at].slot(first);
             slot.is_some_and(|slot| {
                 slot.amount(&slot.positions()).bytes >= LARGE_BLOCK_BYTES as u64
             })
         };
-        self.consumers.is_some_and(|consumers| {
-            consumers.all().any(|consumer| consumer.room() > 0)
-                || !self.near_head(1).into_iter().any(is_large)
-        })
+        match self.needs.head_need {
+            HeadNeed::None => false,
+            HeadNeed::Later => !self.near_head(1).into_iter().any(is_large),
+            HeadNeed::Now => true,
+        }
     }
 
-    fn pinned(&self) -> Pinned {
-        Pinned { heads: self.near_head(usize::from(self.needs_head())), assigned: self.assigned() }
+    /// Returns the slots at the heads that must stay, by level index and first position.
+    fn pinned(&self) -> Vec<(usize, u64)> {
+        self.near_head(usize::from(self.needs_head()))
     }
 
-    fn is_pinned(&self, at: usize, first: u64, pinned: &Pinned) -> bool {
-        pinned.heads.contains(&(at, first)) || self.is_assigned((at, first), &pinned.assigned)
+    fn is_pinned(&self, at: usize, first: u64, pinned: &[(usize, u64)]) -> bool {
+        pinned.contains(&(at, first)) || self.is_assigned((at, first))
     }
 
     fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
-        self.checkpointer.messages.evict(at, first, self.parked)
-    }
-}
-
-/// Requests the paged-out blocks near the head, or at the end of the groups' look-ahead.
-pub(in crate::queue) fn read_ahead(levels: &mut [Level], groups: &Groups, fx: &mut Effects) {
-    let heads = levels.iter().enumerate();
-    let head = heads.filter_map(|(at, level)| Some((at, level.ready_head()?.start))).next();
-    let head = groups.scan_position(levels).or(head);
-    if let Some((at, position)) = head.filter(|(at, _)| levels[*at].has_paged_out()) {
-        load_from(&mut levels[at], position, fx);
+        self.parked.evict(self.checkpointer.messages, at, first)
     }
 }

@@ -61,7 +61,7 @@ pub(in crate::queue) fn first(
     first_in(Scope::Waiting { has_retries, forwards }, levels, from, until, settings)
 }
 
-/// Does the work of [`Queue::stored_slice`].
+/// Does the work of `Log::stored_slice`.
 pub(in crate::queue) fn first_stored(
     levels: &[Level],
     from: Seq,

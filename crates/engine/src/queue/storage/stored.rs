@@ -6,6 +6,7 @@ use crate::queue::Queue;
 use crate::time::Timestamp;
 use leveret_model::queue::OpIndex;
 use std::hash::Hash;
+use std::ops::Range;
 
 /// The key of a chunk within its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,4 +98,17 @@ pub struct SeenKey {
     pub key: [u8; 16],
     /// When the key expires; the maximum timestamp if the window has no TTL.
     pub until: Timestamp,
+}
+
+/// A published block that was encoded in chunk format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedChunk {
+    /// The position of the first record.
+    pub first: Seq,
+    /// The number of records.
+    pub n: u32,
+    /// The byte range of the chunk in the output.
+    pub bytes: Range<usize>,
+    /// The byte range of the chunk's shared bodies, if they are stored separately.
+    pub bodies: Option<Range<usize>>,
 }

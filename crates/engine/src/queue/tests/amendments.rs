@@ -45,7 +45,7 @@ fn headers_are_merged_into_redeliveries_and_dead_letters_and_survive_a_restart()
         for (key, value) in [("a", "0"), ("b", "2"), ("a", "1")] {
             amend(&mut bench, 1, key, value).unwrap();
         }
-        disk.emitted(bench.queue.take_ops());
+        disk.emitted(bench.queue.log_mut().take_ops());
         if has_checkpoint {
             disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         }

@@ -63,7 +63,7 @@ fn parked_dead_letters_keep_their_reasons_through_a_restart() {
         explain(&mut bench, 1, "too late");
         assert_eq!(dead_letters(&mut bench), ["0", "1: bad", "2", "3"]);
         let mut disk = Disk::default();
-        disk.emitted(bench.queue.take_ops());
+        disk.emitted(bench.queue.log_mut().take_ops());
         if has_checkpoint {
             disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         }

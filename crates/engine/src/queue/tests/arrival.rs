@@ -56,7 +56,7 @@ fn times_survive_paging_and_restarts() {
     for has_checkpoint in [false, true] {
         let (mut bench, mut disk) = (filled(QueueFormat::V2, 5000), Disk::default());
         ack(&mut bench, 0..7);
-        for op in bench.queue.take_ops() {
+        for op in bench.queue.log_mut().take_ops() {
             disk.emitted(vec![op]);
             disk.seal();
         }

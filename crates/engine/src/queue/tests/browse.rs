@@ -44,7 +44,7 @@ fn scan_of_a_paged_out_queue_loads_nothing_into_it() {
     bench.queue.set_log(log, bench.now, &mut bench.fx);
     (1..=20).for_each(|id| bench.publish_drafts(&[Draft { id, len: 70_000, ..Draft::default() }]));
     let mut disk = Disk::default();
-    disk.emitted(bench.queue.take_ops());
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.checkpoint(bench.queue.page_out(usize::MAX).checkpoint.unwrap());
     disk.seal_for(&mut bench.queue);
     let before = (bench.queue.paged_out(), bench.queue.memory());

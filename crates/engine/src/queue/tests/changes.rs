@@ -47,8 +47,8 @@ fn change(bench: &mut Bench, settings: QueueSettings) -> BacklogRules {
 
 /// Makes all messages durable, as the node does for a queue that becomes a quorum queue.
 fn persist(bench: &mut Bench, disk: &mut Disk) {
-    bench.queue.set_persistence(Persistence::All);
-    disk.emitted(bench.queue.take_ops());
+    bench.queue.log_mut().set_persistence(Persistence::All);
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
     disk.seal_for(&mut bench.queue);
 }
@@ -122,12 +122,12 @@ fn order_survives_a_restart_after_two_changes_of_the_type() {
 fn transient_messages_need_one_checkpoint_and_then_survive_a_restart() {
     let (mut bench, mut disk) = (logged(classic()), Disk::default());
     bench.publish(2..3);
-    assert!(!bench.queue.set_persistence(Persistence::All));
-    bench.queue.set_persistence(Persistence::Persistent);
+    assert!(!bench.queue.log_mut().set_persistence(Persistence::All));
+    bench.queue.log_mut().set_persistence(Persistence::Persistent);
     bench.publish(3..6);
-    assert!(bench.queue.set_persistence(Persistence::All));
+    assert!(bench.queue.log_mut().set_persistence(Persistence::All));
     persist(&mut bench, &mut disk);
-    assert!(!bench.queue.set_persistence(Persistence::All));
+    assert!(!bench.queue.log_mut().set_persistence(Persistence::All));
     restart(&mut bench, &disk, BacklogRules::default());
     load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
     assert_eq!(drain(&mut bench), [2, 3, 4, 5]);
@@ -266,6 +266,6 @@ fn deliveries_stay_counted_under_the_type_that_made_them() {
         drain(&mut bench);
         change(&mut bench, settings);
     }
-    let gets = bench.queue.deliveries_by_kind().map(|(kind, stats)| (kind, stats.get));
+    let gets = bench.queue.log().deliveries_by_kind().map(|(kind, stats)| (kind, stats.get));
     assert_eq!(gets, [(QueueKind::Quorum, 2), (QueueKind::Classic, 5)]);
 }

@@ -95,7 +95,7 @@ fn drain_waits_for_paged_out_messages() {
     let log = LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
     bench.queue.set_log(log, bench.now, &mut bench.fx);
     bench.publish(1..3);
-    disk.emitted(bench.queue.take_ops());
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
     disk.seal();
     let settings = bench.queue.settings().clone();

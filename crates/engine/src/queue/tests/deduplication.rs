@@ -80,7 +80,7 @@ impl Deduplicating {
     }
 
     fn restart(&mut self, checkpoint: bool) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         if checkpoint {
             let checkpoint = self.bench.queue.checkpoint(OpIndex(u64::MAX));
             self.disk.checkpoint(checkpoint);
@@ -197,7 +197,7 @@ fn waiting_dead_letter_holds_no_key_after_a_restart_or_a_failover_either() {
         queue.bench.cancel(1);
         if event == "failover" {
             let leader = std::mem::replace(&mut queue, new());
-            let (ops, bench) = (leader.bench.queue.emitted_ops(), &mut queue.bench);
+            let (ops, bench) = (leader.bench.queue.log().emitted_ops(), &mut queue.bench);
             bench.queue.step_down(&mut bench.fx);
             ops.iter().for_each(|it| bench.queue.apply_op(it.index, it.op.clone()));
             bench.queue.become_leader(ops.last().unwrap().index, bench.now, &mut bench.fx);

@@ -60,7 +60,7 @@ fn restarted(mut bench: Bench) -> (Vec<u8>, Queue) {
 fn reason_op_has_its_own_kind_from_format_2_on() {
     for (format, kind) in FORMATS.into_iter().zip([9, 13]) {
         let mut bytes = Vec::new();
-        write_op(with_reason(format).queue.take_ops().last().unwrap(), &mut bytes);
+        write_op(with_reason(format).queue.log_mut().take_ops().last().unwrap(), &mut bytes);
         assert_eq!(bytes[1], kind);
         let (_, op) = read_ops(&bytes).next().unwrap().unwrap();
         assert!(matches!(op, QueueOp::Reason { at: Seq(1), reason: it } if *it == reason()));

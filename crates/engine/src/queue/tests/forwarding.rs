@@ -128,7 +128,7 @@ fn letter_without_a_route_does_not_keep_the_ids_of_later_ones_alive() {
     for number in 2..8 {
         for dead in std::mem::take(&mut bench.fx.dead_letters) {
             for position in (0..dead.n).map(|n| dead.held_at.unwrap().plus(n.into())) {
-                last = bench.queue.letter_id(position, 1, bench.now);
+                last = bench.queue.log_mut().letter_id(position, 1, bench.now);
                 bench.queue.end_letter_routing(position, bench.now, &mut bench.fx);
                 let is_taken = position.index() > 0;
                 bench.queue.confirm_dead_letter(position, is_taken, bench.now, &mut bench.fx);

@@ -90,13 +90,13 @@ impl Grouped {
 
     fn sync(&mut self) {
         let Bench { queue, now, fx } = &mut self.bench;
-        self.disk.emitted(queue.take_ops());
+        self.disk.emitted(queue.log_mut().take_ops());
         self.disk.seal_for(queue);
         queue.mark_durable(queue.last_op().unwrap_or_default(), *now, fx);
     }
 
     fn page_out(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         if let Some(checkpoint) = self.bench.queue.page_out(usize::MAX).checkpoint {
             self.disk.checkpoint(checkpoint);
         }

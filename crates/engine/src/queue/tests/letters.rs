@@ -66,7 +66,7 @@ impl Exchange {
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         self.disk.checkpoint(self.bench.queue.checkpoint(OpIndex(u64::MAX)));
         self.disk.seal_for(&mut self.bench.queue);
         self.bench.queue.page_out(usize::MAX);
@@ -281,7 +281,7 @@ fn purge_logs_runs_of_delayed_messages_and_spares_those_on_their_way() {
     exchange.pass(1);
     let Bench { queue, fx, .. } = &mut exchange.bench;
     assert_eq!(queue.purge(fx), 999);
-    let QueueOp::Purge(ranges) = &queue.emitted_ops().last().unwrap().op else {
+    let QueueOp::Purge(ranges) = &queue.log().emitted_ops().last().unwrap().op else {
         panic!("no purge")
     };
     assert_eq!(ranges.len(), 2);

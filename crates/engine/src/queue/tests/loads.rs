@@ -115,7 +115,7 @@ impl Harness {
             }
         }
         self.requested.append(&mut self.fx.loads);
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         let requested: BTreeSet<_> = self.requested.iter().collect();
         assert_eq!(requested.len(), self.requested.len(), "chunk requested twice");
         for dead in self.fx.dead_letters.drain(..) {

@@ -41,7 +41,7 @@ fn log_from(next: OpIndex) -> LogMode {
 
 fn create(settings: &EffectiveSettings, now: Timestamp) -> Queue {
     let mut queue = Queue::create(QueueId(1), "/".into(), "q".into(), settings.clone(), now);
-    queue.raise_format(QueueFormat::V2);
+    queue.log_mut().raise_format(QueueFormat::V2);
     queue
 }
 
@@ -71,7 +71,7 @@ impl Fixture {
     /// Writes all ops, and serves all reads.
     fn sync(&mut self) {
         let Bench { queue, now, fx } = &mut self.bench;
-        self.disk.emitted(queue.take_ops());
+        self.disk.emitted(queue.log_mut().take_ops());
         self.disk.seal_for(queue);
         queue.mark_durable(queue.last_op().unwrap(), *now, fx);
         self.disk.answer_loads(queue, *now, fx);
@@ -276,7 +276,7 @@ fn peek_shows_every_state_in_order_also_from_disk() {
     it.restart();
     assert_eq!(it.peek(0, 10), all);
     assert_eq!((it.peek(2, 2), it.peek(u64::MAX, 2)), (all[1..3].to_vec(), vec![]));
-    assert_eq!((it.bench.queue.n_deferred(), it.bench.queue.n_scheduled()), (1, 1));
+    assert_eq!((it.bench.queue.log().n_deferred(), it.bench.queue.log().n_scheduled()), (1, 1));
 }
 
 #[test]
@@ -363,7 +363,7 @@ fn new_leader_parks_a_scheduled_message_whose_delay_it_has_not_received() {
     let (mut leader, mut it) = (Fixture::new(|_| {}), Fixture::new(|_| {}));
     leader.offer(1, &[Some(500), None], None);
     let (publish, Bench { queue, now, fx }) =
-        (leader.bench.queue.take_ops().remove(0), &mut it.bench);
+        (leader.bench.queue.log_mut().take_ops().remove(0), &mut it.bench);
     queue.step_down(fx);
     queue.apply_op(publish.index, publish.op);
     queue.become_leader(publish.index, *now, fx);
@@ -403,7 +403,7 @@ fn deferred_message_is_received_only_by_its_number_and_by_one_holder() {
     }
     it.restart();
     assert_eq!(it.peek(1, 9), [(1, State::Deferred, 1)]);
-    assert_eq!((it.bench.queue.purge(&mut it.bench.fx), it.bench.queue.n_deferred()), (1, 0));
+    assert_eq!((it.bench.queue.purge(&mut it.bench.fx), it.bench.queue.log().n_deferred()), (1, 0));
 }
 
 #[test]
@@ -469,13 +469,16 @@ fn deferred_message_is_dead_lettered_with_its_whole_reason() {
     let headers =
         Properties::new(letter.block.record(letter.first).properties()).headers().unwrap();
     assert_eq!(headers.get(DESCRIPTION_HEADER).and_then(|it| it.as_str()), Some(&*text));
-    assert_eq!((letter.held_at, it.bench.queue.n_deferred()), (Some(Seq(0)), 0));
+    assert_eq!((letter.held_at, it.bench.queue.log().n_deferred()), (Some(Seq(0)), 0));
 
     let mut it = Fixture::with_deferred(1, |settings| settings.dead_letter = None);
     assert_eq!(it.settle(1, 7, how.clone()), Err(LookupError::NoDeadLetterExchange));
     let mut it = Fixture::with_deferred(9, |_| {});
     let refused = (1..=9).find_map(|number| it.settle(number, 7, how.clone()).err());
-    assert_eq!((refused, it.bench.queue.n_deferred()), (Some(LookupError::AnnotationRefused), 2));
+    assert_eq!(
+        (refused, it.bench.queue.log().n_deferred()),
+        (Some(LookupError::AnnotationRefused), 2)
+    );
 }
 
 #[test]

@@ -44,7 +44,7 @@ fn get_finds_a_paused_queue_empty_although_its_head_is_paged_out() {
     bench.queue.set_log(log, bench.now, &mut bench.fx);
     bench.publish(1..3);
     let mut disk = Disk::default();
-    disk.emitted(bench.queue.take_ops());
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
     disk.seal();
     bench.queue = disk.recover(settings, Persistence::All, bench.now, &mut bench.fx);
@@ -65,7 +65,7 @@ fn paused_queue_has_no_demand_and_stays_paused_when_it_is_rebuilt() {
     bench.queue.pause_deliveries();
     assert!(!bench.queue.has_demand());
     bench.queue.reset(LogMode::Memory, bench.now, &mut bench.fx);
-    assert!(bench.queue.are_deliveries_paused());
+    assert!(bench.queue.log().are_deliveries_paused());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn durable() -> Bench {
 
 fn page_out_all(bench: &mut Bench) -> Disk {
     let mut disk = Disk::default();
-    disk.emitted(bench.queue.take_ops());
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
     disk.seal_for(&mut bench.queue);
     bench.queue.page_out(usize::MAX);
@@ -98,7 +98,7 @@ fn sparse_chunks_of_dead_letters_are_read_once_for_their_rewrite() {
     (0..2).for_each(|_| _ = queue.survey_disk());
     assert!(queue.load_sparse_chunks(&mut { u64::MAX }, &mut fx.loads));
     disk.answer_loads(queue, *now, fx);
-    disk.emitted(queue.take_ops());
+    disk.emitted(queue.log_mut().take_ops());
     disk.checkpoint(queue.rewrite_sparse_chunks(&mut { u64::MAX }).unwrap());
     disk.seal_for(queue);
     assert!(!queue.load_sparse_chunks(&mut { u64::MAX }, &mut fx.loads));
@@ -115,9 +115,9 @@ fn closed_queue_sends_paged_out_rejects_in_order_and_drops_the_rest() {
     fx.loads.clear();
     let mut letters = queue.close_with_letters(DropCause::QueueDeleted, *now, fx).unwrap();
     assert_eq!(queue.n_messages(), 2);
-    assert_eq!(queue.send_last_letters(&mut letters, 9, fx), []);
+    assert_eq!(queue.log_mut().send_last_letters(&mut letters, 9, fx), []);
     disk.answer_loads(queue, *now, fx);
-    let sent = queue.send_last_letters(&mut letters, 9, fx);
+    let sent = queue.log_mut().send_last_letters(&mut letters, 9, fx);
     queue.forget_letters(sent, fx);
     assert!(letters.is_empty() && queue.n_messages() == 0);
     assert_eq!(bench.deaths(), [(0, "rejected"), (1, "rejected")]);

@@ -36,19 +36,19 @@ impl Fixture {
     }
 
     fn seal(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         self.disk.seal_for(&mut self.bench.queue);
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         let checkpoint = self.bench.queue.checkpoint(OpIndex(u64::MAX));
         self.disk.checkpoint(checkpoint);
         self.seal();
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         if let Some(checkpoint) = self.bench.queue.page_out(usize::MAX).checkpoint {
             self.disk.checkpoint(checkpoint);
         }
@@ -331,7 +331,7 @@ fn follower_parks_the_same_dead_letters() {
     queue.answer(dead_letters[2].0, true);
     let mut follower = super::support::queue(queue.bench.queue.settings().clone());
     follower.set_delivery_enabled(false, Timestamp(0), &mut Effects::default());
-    for logged in queue.bench.queue.take_ops() {
+    for logged in queue.bench.queue.log_mut().take_ops() {
         follower.apply_op(logged.index, logged.op);
     }
     assert_eq!(follower.counts().dead, 7);

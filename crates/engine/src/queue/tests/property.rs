@@ -688,12 +688,12 @@ impl Harness {
 
     fn check_follower(&mut self) {
         if self.mode == Mode::Memory {
-            return assert!(self.queue.emitted_ops().is_empty());
+            return assert!(self.queue.log().emitted_ops().is_empty());
         }
-        for logged in self.queue.emitted_ops() {
+        for logged in self.queue.log().emitted_ops() {
             self.follower.apply_op(logged.index, logged.op.clone());
         }
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         let live: Vec<_> = self.queue.live_ranges().collect();
         assert_eq!(self.follower.live_ranges().collect::<Vec<_>>(), live);
         let (own, other) = (self.queue.counts(), self.follower.counts());

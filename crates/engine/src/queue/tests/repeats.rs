@@ -125,7 +125,7 @@ fn ids_survive_a_crash_after_their_messages_have_left() {
         let (mut bench, mut disk) = (durable(), Disk::default());
         send(&mut bench, &[id(1), other(1), other(2)]);
         bench.queue.purge(&mut bench.fx);
-        disk.emitted(bench.queue.take_ops());
+        disk.emitted(bench.queue.log_mut().take_ops());
         if has_checkpoint {
             disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         }
@@ -202,7 +202,7 @@ fn follower_knows_the_ids_when_it_takes_over() {
     let (mut leader, mut follower) = (durable(), durable());
     follower.queue.step_down(&mut follower.fx);
     send(&mut leader, &[id(1)]);
-    for emitted in leader.queue.take_ops() {
+    for emitted in leader.queue.log_mut().take_ops() {
         follower.queue.apply_op(emitted.index, emitted.op);
     }
     follower.queue.become_leader(OpIndex(1), follower.now, &mut follower.fx);

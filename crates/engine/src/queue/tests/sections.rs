@@ -52,7 +52,7 @@ fn assert_carried(record: Record<'_>) {
 fn sections_survive_the_commit_log_chunks_and_packing() {
     for has_checkpoint in [false, true] {
         let (mut bench, mut disk) = (filled(QueueSettings::default()), Disk::default());
-        disk.emitted(bench.queue.take_ops());
+        disk.emitted(bench.queue.log_mut().take_ops());
         if has_checkpoint {
             disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         }

@@ -28,7 +28,7 @@ fn bench_with(settings: QueueSettings) -> Bench {
     let (settings, now) =
         (EffectiveSettings { requires_session: true, ..stored.into() }, Timestamp(1000));
     let mut queue = Queue::create(QueueId(1), "/".into(), "q".into(), settings, now);
-    queue.raise_format(QueueFormat::V2);
+    queue.log_mut().raise_format(QueueFormat::V2);
     Bench { queue, now, fx: Effects::default() }
 }
 
@@ -269,13 +269,13 @@ fn restart_keeps_states_from_the_log_and_the_checkpoint_and_finds_paged_out_sess
     }
     for session in ["a", "b", "a", "c"] {
         bench.send(std::iter::repeat_n(session, 500));
-        disk.emitted(bench.queue.take_ops());
+        disk.emitted(bench.queue.log_mut().take_ops());
         disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         disk.seal_for(&mut bench.queue);
     }
     bench.set_state(2, None);
     bench.set_state(3, Some(b"new"));
-    disk.emitted(bench.queue.take_ops());
+    disk.emitted(bench.queue.log_mut().take_ops());
     disk.seal();
 
     let mut bench = recovered(disk.recovery());
@@ -329,7 +329,7 @@ fn new_leader_restores_owners_before_it_grants_and_refuses_a_second_owner() {
     assert_eq!(old.take_numbers(1), [1, 2]);
     old.set_state(1, Some(b"step"));
     assert_eq!(old.ask(SessionCall::GetState { owner: ConsumerId(1) }), Progress::Waiting);
-    for op in old.queue.take_ops() {
+    for op in old.queue.log_mut().take_ops() {
         let mut bytes = Vec::new();
         write_op(&op, &mut bytes);
         read_ops(&bytes).map(Result::unwrap).for_each(|(index, op)| new.queue.apply_op(index, op));

@@ -39,19 +39,19 @@ impl Durable {
     }
 
     fn seal(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         self.disk.seal_for(&mut self.bench.queue);
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         let checkpoint = self.bench.queue.checkpoint(EVERYTHING);
         self.disk.checkpoint(checkpoint);
         self.seal();
     }
 
     fn page_out(&mut self, bytes: usize) {
-        self.disk.emitted(self.bench.queue.take_ops());
+        self.disk.emitted(self.bench.queue.log_mut().take_ops());
         if let Some(checkpoint) = self.bench.queue.page_out(bytes).checkpoint {
             self.disk.checkpoint(checkpoint);
         }
@@ -203,7 +203,7 @@ fn young_messages_stay_out_of_chunks() {
     let old = durable.bench.queue.last_op().unwrap();
     // Large enough for a block of its own.
     durable.bench.publish_drafts(&[Draft { id: 3, len: 4090, ..Draft::default() }]);
-    durable.disk.emitted(durable.bench.queue.take_ops());
+    durable.disk.emitted(durable.bench.queue.log_mut().take_ops());
     let checkpoint = durable.bench.queue.checkpoint(old);
     assert_eq!((checkpoint.chunks.len(), checkpoint.retires), (1, old));
     durable.disk.checkpoint(checkpoint);
@@ -219,7 +219,7 @@ fn checkpoint_retires_everything_when_nothing_is_left() {
     durable.bench.publish(1..9);
     durable.seal();
     assert_eq!(durable.consume_all().len(), 8);
-    durable.disk.emitted(durable.bench.queue.take_ops());
+    durable.disk.emitted(durable.bench.queue.log_mut().take_ops());
     let checkpoint = durable.bench.queue.checkpoint(OpIndex(0));
     assert_eq!(Some(checkpoint.retires), durable.bench.queue.last_op());
     assert!(checkpoint.chunks.is_empty() && checkpoint.state.len() < 16);

@@ -53,7 +53,7 @@ impl Bench {
 
     /// Writes all emitted ops and marks them durable.
     fn sync(&mut self) {
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         self.disk.seal_for(&mut self.queue);
         if let Some(last) = self.queue.last_op() {
             self.queue.mark_durable(last, self.now, &mut self.fx);
@@ -61,14 +61,14 @@ impl Bench {
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         let checkpoint = self.queue.checkpoint(OpIndex(u64::MAX));
         self.disk.checkpoint(checkpoint);
         self.sync();
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         if let Some(checkpoint) = self.queue.page_out(usize::MAX).checkpoint {
             self.disk.checkpoint(checkpoint);
         }
@@ -84,7 +84,7 @@ impl Bench {
 
     fn restart_at_level_3(&mut self) {
         self.restart();
-        self.queue.raise_format(crate::format::QueueFormat::V3);
+        self.queue.log_mut().raise_format(crate::format::QueueFormat::V3);
     }
 
     fn consume(&mut self, id: u64, prefetch: u16, from: StreamOffset) {

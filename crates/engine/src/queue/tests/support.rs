@@ -23,7 +23,7 @@ pub(super) fn queue(settings: QueueSettings) -> Queue {
 
 pub(super) fn queue_in(format: QueueFormat, settings: QueueSettings) -> Queue {
     let mut queue = Queue::create(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1000));
-    queue.raise_format(format);
+    queue.log_mut().raise_format(format);
     queue
 }
 

@@ -14,7 +14,7 @@ fn filled(n: u64, len: usize, is_throttled: bool) -> Bench {
         QueueSettings { message_ttl: Some(1000), dead_letter: dead_letter(), ..Default::default() };
     let mut bench = Bench::new(settings);
     (0..n).for_each(|id| bench.publish_drafts(&[Draft { id, len, ..Draft::default() }]));
-    bench.queue.throttle_letters(is_throttled);
+    bench.queue.log_mut().throttle_letters(is_throttled);
     bench
 }
 
@@ -29,10 +29,10 @@ fn expired_messages_leave_in_order_within_their_grants() {
     let mut bench = filled(10, LEN, true);
     bench.tick(1000);
     assert_eq!((bench.deaths(), bench.ready()), (vec![], 10));
-    assert!(bench.queue.wants_letter_grant() && bench.queue.next_deadline().is_none());
+    assert!(bench.queue.log().wants_letter_grant() && bench.queue.next_deadline().is_none());
     assert_eq!(grant(&mut bench, 3 * LEN + 1), [0, 1, 2]);
     assert_eq!((bench.get(), bench.queue.should_retry_get()), (None, true));
-    bench.queue.throttle_letters(false);
+    bench.queue.log_mut().throttle_letters(false);
     assert_eq!(grant(&mut bench, 0), [3, 4, 5, 6, 7, 8, 9]);
     assert!(!bench.queue.should_retry_get());
 }
@@ -73,7 +73,7 @@ fn excess_waits_for_grants_and_only_with_a_dead_letter_exchange() {
         assert_eq!(bench.ready(), if is_held { 10 } else { 7 });
         assert_eq!(grant(&mut bench, 9 * LEN).len(), if is_held { 3 } else { 0 });
         bench.queue.confirm_dead_letter(Seq(0), true, bench.now, &mut bench.fx);
-        assert_eq!((bench.ready(), bench.queue.wants_letter_grant()), (7, false));
+        assert_eq!((bench.ready(), bench.queue.log().wants_letter_grant()), (7, false));
     }
 }
 

@@ -469,7 +469,7 @@ impl NodeBroker<'_, '_> {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return Some(Answer::Got(Err(error)));
             }
-            let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
+            let upto = asked_at.or_else(|| queue.log().last_op()).unwrap_or_default();
             let get = |queue: &mut Queue| {
                 if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
             };

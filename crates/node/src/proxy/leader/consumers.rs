@@ -272,7 +272,7 @@ impl ConsumerHandler {
                     }
                 }
             }
-            let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
+            let upto = asked_at.or_else(|| queue.log().last_op()).unwrap_or_default();
             let Poll::Ready(found) = cell.get(queue, upto, |queue| queue.get(now, fx)) else {
                 // Register under the queue's lock, so that the wake-up cannot be missed.
                 self.state.journal().loads().wait_for_node(cell, (from, request), upto);

@@ -69,11 +69,12 @@ impl LookupHandler {
         let room = stored::reference_room(&self.state, queue, lookup);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Some(room) = room {
-                queue.set_reference_room(queue.reference_memory() < room);
+                let log = queue.log_mut();
+                log.set_reference_room(log.reference_memory() < room);
             }
             let epoch = peers.epoch_of(cell.id);
             let progress = match awaits.filter(|(of, _)| *of == epoch && queue.is_leader()) {
-                Some((_, op)) if queue.last_durable_op().is_some_and(|last| last < op) => {
+                Some((_, op)) if queue.log().last_durable_op().is_some_and(|last| last < op) => {
                     Progress::Changed(op)
                 }
                 Some(_) => Progress::Answered(Ok(Found::Done)),

@@ -136,7 +136,7 @@ impl PublishReceiver {
                         if has_room {
                             publish_numbered(queue, &cell, start, part, now, fx);
                         } else {
-                            queue.refuse_batch(&numbered_batch(start, part), fx);
+                            queue.log_mut().refuse_batch(&numbered_batch(start, part), fx);
                         }
                     }
                     self.remote.positions().store_position(&cell, producer, queue, fx);
@@ -248,11 +248,11 @@ fn publish_run(
     let channel = producer_channel(producer);
     let (is_sequenced, n) = (has_sequence(&block, 0), block.len());
     let incoming = numbered_batch((producer, first), block);
-    let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
+    let (ops, settled) = (queue.log().emitted_ops().len(), fx.settled.len());
     queue.publish_as(incoming, attempt_of(producer), now, fx);
     let has_all =
         |it: &EmittedOp| matches!(&it.op, QueueOp::Publish { block, .. } if block.len() == n);
-    if is_sequenced && !queue.emitted_ops()[ops..].iter().any(has_all) {
+    if is_sequenced && !queue.log().emitted_ops()[ops..].iter().any(has_all) {
         // It is not known which ones the stream has dropped. It recognises them if they are resent.
         return;
     }
@@ -267,7 +267,7 @@ fn publish_run(
         })
     };
     let mut number = first;
-    for logged in &queue.emitted_ops()[ops..] {
+    for logged in &queue.log().emitted_ops()[ops..] {
         if let QueueOp::Publish { block, .. } = &logged.op {
             while is_rejected(number) {
                 number += 1;

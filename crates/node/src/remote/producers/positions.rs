@@ -85,7 +85,7 @@ impl ProducerPositions {
         for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
             progress.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
-        let is_persistent = queue.emitted_ops().iter().any(|it| {
+        let is_persistent = queue.log().emitted_ops().iter().any(|it| {
             matches!(it.op, QueueOp::Publish { .. }) && it.footprint != DiskFootprint::None
         });
         if is_persistent

@@ -54,14 +54,14 @@ impl EntryApplier {
                 }
                 queue.apply_op(index, op);
             }
-            queue.skip_op(index);
+            queue.log_mut().skip_op(index);
             *applied = index;
             while let Some((position, block, gcn)) =
                 self.logged.pop_front_if(|(position, ..)| position.index <= index)
             {
                 // The entry with this block may have been truncated and replaced.
                 if position == (Position { epoch: entry.epoch, index }) {
-                    queue.note_logged_chunk(&block, gcn);
+                    queue.log_mut().note_logged_chunk(&block, gcn);
                 }
             }
         }

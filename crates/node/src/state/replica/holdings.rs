@@ -41,11 +41,12 @@ impl ReplicaDriver {
         }
         // A former leader's queue may have removed messages by ops that will be truncated.
         let is_ahead = self.state.leadership().is_none() && applied > self.checkpoints_upto();
-        let mut excerpts = queue.resident_excerpts(request.wanted);
+        let mut excerpts = queue.log().resident_excerpts(request.wanted);
         excerpts.extend(self.logged_excerpts(if is_ahead { OpIndex(0) } else { applied }, request));
         // Only a stream gives the position of a truncated message to another one.
         let may_diverge = queue.is_stream() && self.last_epoch() < request.epoch;
-        let certain = if may_diverge { queue.visible_part(request.wanted) } else { request.wanted };
+        let certain =
+            if may_diverge { queue.log().visible_part(request.wanted) } else { request.wanted };
         let is_complete = self.log.assignment().is_none_or(|assignment| {
             let own = assignment.replicas.iter().find(|replica| replica.rid == self.identity.rid);
             own.is_some_and(|replica| assignment.is_complete(replica.node))
@@ -53,7 +54,7 @@ impl ReplicaDriver {
         Some(Holdings {
             excerpts,
             certain,
-            chunks: queue.paged_out_chunks(request.wanted),
+            chunks: queue.log().paged_out_chunks(request.wanted),
             has_other_chunks: is_ahead || self.state.incoming().is_some(),
             // A complete replica is about to learn that its entries are committed.
             is_exhaustive: certain == request.wanted || !is_complete,

@@ -41,11 +41,11 @@ impl ManualSync {
         if !log.has_manual_followers() {
             return None;
         }
-        let (commit, last) = (log.commit(), queue.last_op().unwrap_or_default());
+        let (commit, last) = (log.commit(), queue.log().last_op().unwrap_or_default());
         let earlier = self.sample.take_if(|sample| sample.last <= commit);
         self.sample.get_or_insert_with(|| {
             let window = window_complete_from(queue).unwrap_or(OpIndex(u64::MAX));
-            Sample { oldest: queue.oldest_op().min(window), last }
+            Sample { oldest: queue.log().oldest_op().min(window), last }
         });
         let sample = self.sample.take_if(|sample| sample.last <= commit).or(earlier)?;
         if std::mem::replace(&mut self.reported, sample.oldest) == sample.oldest {
@@ -62,7 +62,7 @@ impl ManualSync {
 pub(super) fn repeat_window(log: &Replica, queue: &mut Queue, fx: &mut Effects) {
     let Some(complete_from) = window_complete_from(queue) else { return };
     let lacking = log.manual_sync_starts().filter(|start| *start >= complete_from);
-    if let Some(after) = lacking.filter(|start| *start < queue.oldest_op()).max() {
+    if let Some(after) = lacking.filter(|start| *start < queue.log().oldest_op()).max() {
         queue.repeat_window(after, fx);
     }
 }
@@ -71,5 +71,5 @@ fn window_complete_from(queue: &Queue) -> Option<OpIndex> {
     if Regression::JoinsWithoutWindow.is_planted() {
         return None;
     }
-    queue.window_complete_from()
+    queue.log().window_complete_from()
 }

@@ -183,7 +183,7 @@ impl OutgoingSnapshots {
         let mut state: Option<Arc<[u8]>> = None;
         for snapshot in &mut self.outgoing {
             if matches!(snapshot.stage, SnapshotStage::Wanted) {
-                let state = state.get_or_insert_with(|| queue.snapshot_state().into());
+                let state = state.get_or_insert_with(|| queue.log().snapshot_state().into());
                 snapshot.stage = SnapshotStage::Made { number, state: Arc::clone(state) };
             }
         }

@@ -41,7 +41,7 @@ impl World {
     /// Like [`Self::damaged_chunks`], without those that are obsolete.
     pub(crate) fn damaged_live_chunks(&self, of: usize, queue: QueueId) -> Vec<ChunkKey> {
         let cell = self.node(of).and_then(|node| node.state().queues().get(queue));
-        let live = cell.map(|cell| cell.queue.lock().live_chunk_ids()).unwrap_or_default();
+        let live = cell.map(|cell| cell.queue.lock().log().live_chunk_ids()).unwrap_or_default();
         let damaged = self.damaged_chunks(of, queue).into_iter().map(|(key, _)| key);
         damaged.filter(|key| live.contains(&chunk_id(*key))).collect()
     }

@@ -1,24 +1,36 @@
-//! Structure rule of the engine's queue: `impl Queue` is in its coordinator, so that the parts keep
-//! their own methods.
+//! Structure rule of the engine's queue: each of its main types has its methods in its own module.
+//! The import order of the crate decides which of them may know another.
 
 use super::Finding;
 use super::imports::{checked_module, without_comments_and_tests};
 
 const SOURCES: &str = "crates/engine/src/";
 
+/// The types, each with its module.
+const HOMES: [(&str, &[&str]); 4] = [
+    ("Queue", &["queue", "coordinator"]),
+    ("Log", &["queue", "log"]),
+    ("WorkDelivery", &["queue", "delivery", "work"]),
+    ("StreamDelivery", &["queue", "delivery", "stream"]),
+];
+
 pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     let Some(module) = checked_module(SOURCES, path) else { return Vec::new() };
-    if module.starts_with(&["queue", "coordinator"]) {
-        return Vec::new();
-    }
     let text = without_comments_and_tests(text);
-    let impls = (1..).zip(text.lines()).filter(|(_, line)| is_queue_impl(line));
-    let finding = |number| Finding::new(path, number, "`impl Queue` belongs in queue/coordinator");
-    impls.map(|(number, _)| finding(number)).collect()
+    let mut findings = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        for (name, home) in HOMES {
+            if implemented_type(line) == Some(name) && !module.starts_with(home) {
+                let what = format!("`impl {name}` belongs in {}", home.join("/"));
+                findings.push(Finding::new(path, number, what));
+            }
+        }
+    }
+    findings
 }
 
-fn is_queue_impl(line: &str) -> bool {
-    line.starts_with("impl") && (line.ends_with(" Queue {") || line.ends_with("::Queue {"))
+fn implemented_type(line: &str) -> Option<&str> {
+    line.strip_prefix("impl")?.strip_suffix(" {")?.rsplit([' ', ':']).next()
 }
 
 #[cfg(test)]
@@ -30,5 +42,12 @@ mod tests {
         let text = "impl Queue {\n}\nimpl QueueMeta {\n}";
         assert_eq!(check("crates/engine/src/queue/features/groups.rs", text).len(), 1);
         assert_eq!(check("crates/engine/src/queue/coordinator/log.rs", text).len(), 0);
+    }
+
+    #[test]
+    fn delivery_adds_no_method_to_the_log() {
+        let text = "impl Log {\n}\nimpl OpLog {\n}";
+        assert_eq!(check("crates/engine/src/queue/delivery/work.rs", text).len(), 1);
+        assert_eq!(check("crates/engine/src/queue/log/ops.rs", text).len(), 0);
     }
 }

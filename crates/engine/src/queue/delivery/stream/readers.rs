@@ -7,11 +7,10 @@ use crate::limits::STREAM_SCAN_RECORDS;
 use crate::queue::delivery::consumers::{Consumer, Consumers};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::stream::{LEVEL, StreamFilter};
-use crate::queue::replica::Replica;
+use crate::queue::log::Log;
 use crate::queue::stats::QueueStats;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::loads::READ_AHEAD;
-use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::{Settle, Settlement};
 use std::ops::Range;
@@ -54,27 +53,22 @@ struct Source<'a> {
 impl<'a> Readers<'a> {
     pub(in crate::queue) fn new(
         consumers: &'a mut Consumers,
-        messages: &'a mut Messages,
-        replica: &Replica,
-        stats: &'a mut QueueStats,
         groups: &'a mut ConsumerGroups,
+        log: &'a mut Log,
     ) -> Self {
-        let (level, is_delivery_enabled) = (messages.level_mut(LEVEL), replica.may_deliver());
-        Self {
-            consumers,
-            source: Source { level, is_delivery_enabled, n_read_ahead: READ_AHEAD, stats, groups },
-        }
+        let source = Source {
+            level: log.messages.level_mut(LEVEL),
+            is_delivery_enabled: log.replica.may_deliver(),
+            n_read_ahead: if log.disk.is_short_of_memory() { 0 } else { READ_AHEAD },
+            stats: &mut log.stats,
+            groups,
+        };
+        Self { consumers, source }
     }
 
     /// Wakes every reader that has room and a message to read, and requests paged-out blocks.
     pub(in crate::queue) fn wake_all(&mut self, fx: &mut Effects) {
         self.consumers.all_mut().for_each(|consumer| self.source.wake(consumer, fx));
-    }
-
-    /// Has only the block that a reader is at loaded.
-    pub(in crate::queue) fn without_read_ahead(mut self) -> Self {
-        self.source.n_read_ahead = 0;
-        self
     }
 
     /// Like [`Self::wake_all`], for one consumer.
@@ -234,20 +228,6 @@ fn bridge_gaps(block: &Block, records: Range<u32>, filter: &StreamFilter) -> u32
         }
     }
     end - start
-}
-
-/// Returns the next `n` slots of each reader.
-pub(in crate::queue) fn near_readers<'a>(
-    messages: &Messages,
-    readers: impl Iterator<Item = &'a Consumer>,
-    n: usize,
-) -> Vec<(usize, u64)> {
-    let Some(at) = messages.index_of(LEVEL) else { return Vec::new() };
-    let slots = readers.filter(|consumer| !consumer.reader.is_held).flat_map(|consumer| {
-        let slots = messages[at].slots_from(consumer.reader.next);
-        slots.take(n).map(move |slot| (at, slot.first()))
-    });
-    slots.collect()
 }
 
 fn delivery(block: &Arc<Block>, first: u32, n: u32, start: u64, to: ConsumerId) -> Delivery {

@@ -22,6 +22,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
 use crate::queue::features::expiry::count_leading;
 use crate::queue::features::parked::Parked;
+use crate::queue::ranges::{positions, seq_range};
 use crate::queue::replica::Replica;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
@@ -330,9 +331,25 @@ impl Groups {
         self.withhold_as(range, Standing::Unsettled);
     }
 
-    /// Records that live messages are delayed. They hold up their groups, but not their sessions.
-    pub(in crate::queue) fn delay(&mut self, range: SeqRange) {
-        self.withhold_as(range, Standing::Parked);
+    /// Records that the live messages of a range are delayed. They hold up their groups, but not
+    /// their sessions.
+    pub(in crate::queue) fn delay(&mut self, range: SeqRange, messages: &Messages) {
+        if self.is_enabled()
+            && let Some(level) = messages.level(range.first.level())
+        {
+            let mut live = Vec::new();
+            level.live_parts(positions(range), &mut live);
+            for part in live {
+                self.withhold_as(seq_range(level.priority, &part), Standing::Parked);
+            }
+        }
+    }
+
+    /// Makes the sessions of messages wait that are outstanding for no consumer.
+    pub(in crate::queue) fn set_aside(&mut self, range: SeqRange) {
+        if let Some(sessions) = self.sessions_mut() {
+            sessions.set_aside(range);
+        }
     }
 
     #[inline]
@@ -430,6 +447,6 @@ fn fetch_for_scan(
         && !slot.is_fetched()
         && !is_assigned(messages.seq_range(at, &slot.positions()))
     {
-        messages.evict(at, read.index(), parked);
+        parked.evict(messages, at, read.index());
     }
 }

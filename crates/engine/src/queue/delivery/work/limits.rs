@@ -1,4 +1,4 @@
-//! Queue length limits and overflow behaviour.
+//! Queue length limits, overflow behaviour, and the hint that publishers should slow down.
 //!
 //! Ready messages count, less those that consumers would already have but for pending replication.
 //! Delayed retries count only in a queue that rejects. `drop-head` treats them like unacknowledged
@@ -8,26 +8,41 @@
 use crate::block::Block;
 use crate::queue::delivery::consumers::{Consumer, Consumers};
 use crate::queue::features::parked::Parked;
+use crate::queue::log::Log;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::op_log::OpLog;
 use crate::settings::{Overflow, QueueSettings};
+use crate::time::Timestamp;
 use std::ops::Range;
 
 /// A view of the messages that count against a queue's length limits.
 #[derive(Clone, Copy)]
-pub(in crate::queue) struct Backlog<'a> {
+pub(in crate::queue) struct LengthLimits<'a> {
     pub(in crate::queue) settings: &'a QueueSettings,
     pub(in crate::queue) ready: Amount,
     pub(in crate::queue) parked: &'a Parked,
     /// The consumers that may receive hidden messages as soon as these are replicated.
     pub(in crate::queue) takers: Option<&'a Consumers>,
-    pub(in crate::queue) log: &'a OpLog,
+    pub(in crate::queue) ops: &'a OpLog,
     /// Quorum queues only: whether publishes are still rejected after the limit was exceeded.
     pub(in crate::queue) is_rejecting: bool,
 }
 
-impl Backlog<'_> {
+impl<'a> LengthLimits<'a> {
+    /// Returns the view of a log that no consumer takes from.
+    #[inline]
+    pub(in crate::queue) fn of(log: &'a Log) -> Self {
+        Self {
+            settings: &log.settings,
+            ready: log.messages.ready(),
+            parked: &log.parked,
+            takers: None,
+            ops: &log.ops,
+            is_rejecting: false,
+        }
+    }
+
     /// Returns the amount down to which `drop-head` must drop, or `None` within the limits.
     #[inline]
     pub(in crate::queue) fn ceiling(&self) -> Option<Amount> {
@@ -125,7 +140,7 @@ impl Backlog<'_> {
     /// are replicated. Bytes are estimated from the average size. Room under a channel's shared
     /// limit does not count, because another queue may use it.
     fn claimed_hidden(&self) -> Amount {
-        let hidden = self.log.n_hidden().min(self.ready.n);
+        let hidden = self.ops.n_hidden().min(self.ready.n);
         let Some(takers) = self.takers.filter(|_| hidden > 0) else { return Amount::default() };
         let each = self.ready.bytes.div_ceil(self.ready.n).max(1);
         let is_sure = |it: &&Consumer| {
@@ -196,4 +211,42 @@ pub(in crate::queue) fn n_to_free(levels: &[Level], mut bytes: u64) -> u64 {
         }
     }
     n
+}
+
+/// The number of ready messages above which a queue with busy consumers asks for backpressure. It
+/// is a few milliseconds of consumer work, and fits in the CPU cache if messages are small.
+const BACKLOG_RECORDS: u64 = 64 * 1024;
+
+/// The same threshold in body bytes. A socket read holds few large messages, so throttling earlier
+/// would leave consumers idle.
+const BACKLOG_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Consumers count as busy for this many milliseconds after they last finished a message.
+const PROGRESS_MS: u64 = 20;
+
+/// Whether the backlog of ready messages is long. Those that are `waiting` behind their groups do
+/// not count: a slow message group must not slow the publishers of the others.
+pub(super) fn is_long(ready: Amount, waiting: Amount) -> bool {
+    ready.n > BACKLOG_RECORDS + waiting.n || ready.bytes > BACKLOG_BYTES + waiting.bytes
+}
+
+/// The count of finished messages when it was last seen to change, and the time of that change.
+#[derive(Debug)]
+pub(super) struct ConsumerProgress {
+    n_finished: u64,
+    at: Timestamp,
+}
+
+impl ConsumerProgress {
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self { n_finished: 0, at: now }
+    }
+
+    /// Records the current count, and returns whether consumers are busy.
+    pub(super) fn observe(&mut self, n_finished: u64, now: Timestamp) -> bool {
+        if n_finished != self.n_finished {
+            *self = Self { n_finished, at: now };
+        }
+        now.since(self.at) < PROGRESS_MS
+    }
 }

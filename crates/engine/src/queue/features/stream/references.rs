@@ -16,12 +16,13 @@
 
 use crate::block::Block;
 use crate::limits::{STREAM_OFFSETS_MAX, STREAM_PUBLISHERS_MAX};
-use crate::queue::features::repeats::Verdict;
+use crate::queue::features::repeats::Screening;
 use crate::queue::tracking::{PublisherSequence, Reference, StreamError};
 use crate::record::sequence::{PublisherNumber, Sequence};
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The memory of a reference besides its text.
 const ENTRY_BYTES: usize = 96;
@@ -92,16 +93,16 @@ struct Progress {
 }
 
 impl Progress {
-    /// Returns the verdict for a message, or `None` if it is the next one.
-    fn objection_to(&self, message: Sequence, now: Timestamp) -> Option<Verdict> {
+    /// Returns the objection to a message, or `None` if it is the next one.
+    fn objection_to(&self, message: Sequence, now: Timestamp) -> Option<Screening> {
         let n_stored = if message.id == self.partial_id { self.n_partial } else { 0 };
         if Some(message.id) <= self.sequence || message.index < n_stored && !message.is_last {
-            Some(Verdict::Repeat)
+            Some(Screening::Duplicate)
         } else if message.previous > self.sequence
             || message.index > n_stored
             || self.fenced_at.is_some_and(|at| message.is_late_for(at, now))
         {
-            Some(Verdict::Outdated)
+            Some(Screening::Refuse(1))
         } else {
             None
         }
@@ -183,26 +184,32 @@ impl References {
         })
     }
 
-    /// Decides about the records from `from` on. A record is [`Verdict::Outdated`] if one before it
+    /// Decides about the leading `records`. A record is refused if one before it
     /// is missing, or if its publisher is deleted or has a successor that it comes too late for.
-    pub(in crate::queue) fn judge(&self, block: &Block, from: u32, now: Timestamp) -> Verdict {
+    pub(in crate::queue) fn judge(
+        &self,
+        block: &Block,
+        records: Range<u32>,
+        now: Timestamp,
+    ) -> Screening {
+        let Range { start: from, end } = records;
         let mut in_run = BTreeMap::new();
-        for at in from..block.len() {
+        for at in from..end {
             let Some(message) = Sequence::of(block.record(at).sections()) else { continue };
             let stored = || self.progress.get(&message.publisher).copied();
             let objection = match in_run.entry(message.publisher).or_insert_with(stored) {
-                None => Some(Verdict::Outdated),
+                None => Some(Screening::Refuse(1)),
                 Some(progress) => {
                     let objection = progress.objection_to(message, now);
                     progress.advance(message);
                     objection
                 }
             };
-            if let Some(verdict) = objection {
-                return if at == from { verdict } else { Verdict::New(at - from) };
+            if let Some(objection) = objection {
+                return if at == from { objection } else { Screening::Admit(at - from) };
             }
         }
-        Verdict::New(block.len() - from)
+        Screening::Admit(end - from)
     }
 
     /// Applies the op that has published `block`.

@@ -28,6 +28,7 @@ mod elision;
 #[cfg(test)]
 mod tests;
 
+pub use crate::queue::storage::stored::LoggedChunk;
 pub use crate::renamed::encode::*;
 pub use bodies::{CommitRecordReader, WrittenBodies};
 pub use decode::{find_chunk, find_publish};
@@ -82,19 +83,6 @@ const CHUNK_BYTES_THRESHOLD: usize = if cfg!(test) { 256 } else { 16 * 1024 };
 /// This many consecutive holes split a publish op. In memory a hole costs as much as a small
 /// record, and a new block costs about as much as this many holes.
 pub(in crate::queue) const HOLES_IN_A_ROW_MAX: u64 = 16;
-
-/// A published block that was encoded in chunk format.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedChunk {
-    /// The position of the first record.
-    pub first: Seq,
-    /// The number of records.
-    pub n: u32,
-    /// The byte range of the chunk in the output.
-    pub bytes: Range<usize>,
-    /// The byte range of the chunk's shared bodies, if they are stored separately.
-    pub bodies: Option<Range<usize>>,
-}
 
 /// Appends the encoding of a queue's ops for one group commit, or nothing if none must be written.
 /// `ops` must be in log order.

@@ -20,7 +20,7 @@ fn promoted(ops: &[EmittedOp]) -> Deduplicating {
 fn a_duplicate_is_not_confirmed_while_the_inherited_original_is_uncommitted() {
     let mut leader = Deduplicating::new(WINDOW, |_| {});
     leader.publish(&["a"]);
-    let bench = &mut promoted(leader.bench.queue.emitted_ops()).bench;
+    let bench = &mut promoted(leader.bench.queue.log().emitted_ops()).bench;
     bench.queue.publish(batch(&["a"]), bench.now, &mut bench.fx);
     assert_eq!(bench.confirms(), []);
     bench.queue.mark_durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
@@ -31,7 +31,10 @@ fn a_duplicate_is_not_confirmed_while_the_inherited_original_is_uncommitted() {
 fn a_log_that_ends_between_a_publish_and_its_headers_still_deduplicates() {
     let mut leader = Deduplicating::new(WINDOW, |_| {});
     leader.publish(&["a", "b"]);
-    assert_eq!(promoted(&leader.bench.queue.emitted_ops()[..1]).publish(&["a", "b", "c"]).1, 3);
+    assert_eq!(
+        promoted(&leader.bench.queue.log().emitted_ops()[..1]).publish(&["a", "b", "c"]).1,
+        3
+    );
 }
 
 #[test]
@@ -40,15 +43,18 @@ fn the_window_is_repeated_one_op_per_commit() {
     leader.publish(&["a", "b", "c", "d", "e"]);
     let bench = &mut leader.bench;
     let after = bench.queue.last_op().unwrap();
-    bench.queue.take_ops();
+    bench.queue.log_mut().take_ops();
     for step in 1..=3 {
         assert_eq!(bench.queue.window_complete_from(), Some(OpIndex(0)));
         (0..2).for_each(|_| bench.queue.repeat_window(after, &mut bench.fx));
-        assert_eq!(bench.queue.emitted_ops().len(), step);
+        assert_eq!(bench.queue.log().emitted_ops().len(), step);
         bench.queue.mark_durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
     }
     bench.queue.repeat_window(after, &mut bench.fx);
-    assert_eq!(bench.queue.emitted_ops().len(), 3);
+    assert_eq!(bench.queue.log().emitted_ops().len(), 3);
     assert_eq!(bench.queue.window_complete_from(), Some(OpIndex(after.0 + 1)));
-    assert_eq!(promoted(bench.queue.emitted_ops()).publish(&["a", "b", "c", "d", "e", "f"]).1, 1);
+    assert_eq!(
+        promoted(bench.queue.log().emitted_ops()).publish(&["a", "b", "c", "d", "e", "f"]).1,
+        1
+    );
 }

@@ -175,7 +175,7 @@ impl Run {
             self.answer_loads();
             self.queue.sync();
             if self.queue.bench.fx.loads.is_empty()
-                && self.queue.bench.queue.emitted_ops().is_empty()
+                && self.queue.bench.queue.log().emitted_ops().is_empty()
             {
                 break;
             }

@@ -186,7 +186,7 @@ impl Harness {
         let peeked = BTreeSet::from_iter(peeked.iter().map(|one| number_of(&one.block, one.first)));
         assert!(self.in_flight.iter().all(|(_, number)| peeked.contains(number)));
         assert!(peeked.iter().all(|number| self.owed[number].due <= *now));
-        assert_eq!(peeked.len() as u64, queue.counts().ready + queue.n_in_transfer());
+        assert_eq!(peeked.len() as u64, queue.counts().ready + queue.log().n_in_transfer());
     }
 
     fn drain(&mut self) {

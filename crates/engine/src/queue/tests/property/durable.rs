@@ -74,7 +74,7 @@ impl Harness {
             Step::Seal => self.seal(),
             Step::Checkpoint(ago) => {
                 let last = self.queue.last_op().unwrap_or_default();
-                self.disk.emitted(self.queue.take_ops());
+                self.disk.emitted(self.queue.log_mut().take_ops());
                 let checkpoint = self.queue.checkpoint(OpIndex(last.0.saturating_sub(*ago)));
                 self.disk.checkpoint(checkpoint);
             }
@@ -87,7 +87,7 @@ impl Harness {
                 (0..*surveys).for_each(|_| _ = self.queue.survey_disk());
                 self.queue.load_sparse_chunks(&mut { *bytes }, &mut self.fx.loads);
                 self.answer_loads();
-                self.disk.emitted(self.queue.take_ops());
+                self.disk.emitted(self.queue.log_mut().take_ops());
                 if let Some(checkpoint) = self.queue.rewrite_sparse_chunks(&mut { *bytes }) {
                     self.disk.checkpoint(checkpoint);
                 }
@@ -131,7 +131,7 @@ impl Harness {
         let before = queue.counts();
         load_all(&mut queue, disk, now, &mut fx);
         let found = contents(&queue);
-        assert!(queue.emitted_ops().is_empty());
+        assert!(queue.log().emitted_ops().is_empty());
         assert!(before.ready + before.delayed == found.len() as u64);
         for (_, id, expires) in &found {
             let message = self.model.messages.iter().find(|message| message.id == *id);
@@ -147,7 +147,7 @@ impl Harness {
     }
 
     fn crash(&mut self, written: bool) {
-        self.disk.emitted(self.queue.take_ops());
+        self.disk.emitted(self.queue.log_mut().take_ops());
         if written {
             self.seal();
         } else {

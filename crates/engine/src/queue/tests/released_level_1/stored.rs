@@ -54,7 +54,7 @@ impl History {
                 ops.clear();
                 match self.format {
                     QueueFormat::Legacy => encode_ops(&std::mem::take(&mut bench.fx.ops), &mut ops),
-                    _ => write_group(&bench.queue.take_ops(), &mut ops),
+                    _ => write_group(&bench.queue.log_mut().take_ops(), &mut ops),
                 };
             }
             let checkpoint = bench.queue.checkpoint(OpIndex(u64::MAX));

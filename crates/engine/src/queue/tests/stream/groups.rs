@@ -83,7 +83,7 @@ impl Bench {
     /// Replaces the leader with one that has its durable state, and waits for the members.
     pub(super) fn fail_over(&mut self) {
         self.restart();
-        self.queue.raise_format(crate::format::QueueFormat::V3);
+        self.queue.log_mut().raise_format(crate::format::QueueFormat::V3);
         self.queue.await_group_members();
     }
 
@@ -94,7 +94,7 @@ impl Bench {
     /// Takes a member's messages, and returns the offset and the returns of each repeated one.
     fn take_repeats(&mut self, id: u64) -> Vec<(u64, u32)> {
         let mut out = Vec::new();
-        self.queue.raise_format(crate::format::QueueFormat::V4);
+        self.queue.log_mut().raise_format(crate::format::QueueFormat::V4);
         self.queue.take(ConsumerId(id), ALL, self.now, &mut out, &mut self.fx);
         assert!(out.iter().all(|it| it.redelivered && it.n == 1));
         out.iter().map(|it| (it.first_seq.index(), it.returns.all)).collect()
@@ -229,7 +229,7 @@ fn only_new_references_are_refused_while_the_node_has_no_room() {
     let store = |name: &str| StreamCall::StoreOffset { reference: name.into(), offset: 0 };
     let declare = |name: &str| StreamCall::DeclarePublisher { reference: name.into() };
     for has_room in [true, false] {
-        bench.queue.set_reference_room(has_room);
+        bench.queue.log_mut().set_reference_room(has_room);
         assert!(bench.ask(store("old")).is_ok() && bench.ask(declare("old")).is_ok());
     }
     assert_eq!(bench.ask(store("g")), Err(StreamError::NoRoom));

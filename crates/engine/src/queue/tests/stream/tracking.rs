@@ -23,7 +23,7 @@ use proptest::prelude::*;
 impl Bench {
     pub(super) fn at_level_3(stream: StreamSettings) -> Self {
         let mut bench = Self::new(stream);
-        bench.queue.raise_format(QueueFormat::V3);
+        bench.queue.log_mut().raise_format(QueueFormat::V3);
         bench
     }
 
@@ -157,7 +157,7 @@ fn changes_need_level_3_and_a_stream() {
     assert_eq!(bench.store("a", 1), Err(StreamError::NeedsLevel3));
     let declare = StreamCall::DeclarePublisher { reference: "p".into() };
     assert_eq!(bench.ask(declare), Err(StreamError::NeedsLevel3));
-    assert!(bench.queue.take_ops().is_empty());
+    assert!(bench.queue.log_mut().take_ops().is_empty());
     bench.queue = queue(QueueSettings::default());
     assert_eq!(bench.ask(StreamCall::Stats), Err(StreamError::NotAStream));
 }
@@ -312,7 +312,7 @@ fn follower_and_snapshot_have_the_offsets_and_sequences_of_the_leader() {
     // Neither replica has learned of the feature level.
     let mut follower = Bench::new(PLAIN);
     follower.queue.step_down(&mut follower.fx);
-    for emitted in leader.queue.emitted_ops() {
+    for emitted in leader.queue.log().emitted_ops() {
         let mut bytes = Vec::new();
         write_op(emitted, &mut bytes);
         let (index, op) = read_ops(&bytes).next().unwrap().unwrap();
@@ -372,13 +372,13 @@ fn start_resolves_to_an_exact_offset_also_when_paged_out() {
 
 #[test]
 fn stats_show_only_durable_messages() {
-    assert_eq!(Bench::new(PLAIN).queue.stream_stats(), Some(StreamStats::default()));
+    assert_eq!(Bench::new(PLAIN).queue.log().stream_stats(), Some(StreamStats::default()));
     let mut bench = timed_stream();
     let (first_at, last_at) = (Some(Timestamp(2000)), Some(Timestamp(4000)));
     let stats = StreamStats { first: 0, last_batch: 20, end: 30, first_at, last_at };
     assert_eq!(bench.ask(StreamCall::Stats), Ok(StreamAnswer::Stats(stats)));
     bench.publish(30..40);
-    assert_eq!(bench.queue.stream_stats(), Some(StreamStats { last_batch: 29, ..stats }));
+    assert_eq!(bench.queue.log().stream_stats(), Some(StreamStats { last_batch: 29, ..stats }));
 }
 
 #[test]

@@ -33,7 +33,6 @@ use updates::StateUpdates;
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Sessions {
     index: SessionIndex,
-    pub(in crate::queue) states: SessionStates,
     pub(in crate::queue) updates: StateUpdates,
     /// The last op that this leader has emitted for a state.
     pub(in crate::queue) last_state_op: OpIndex,
@@ -233,8 +232,13 @@ impl Sessions {
     }
 
     /// Returns a page of the sessions that have indexed messages or a state.
-    pub(in crate::queue) fn list(&self, skip: u32, top: u32) -> Vec<SessionId> {
-        let (mut indexed, mut stored) = (self.index.ids().peekable(), self.states.ids().peekable());
+    pub(in crate::queue) fn list(
+        &self,
+        states: &SessionStates,
+        skip: u32,
+        top: u32,
+    ) -> Vec<SessionId> {
+        let (mut indexed, mut stored) = (self.index.ids().peekable(), states.ids().peekable());
         let merged = std::iter::from_fn(|| {
             let next = *indexed.peek().into_iter().chain(stored.peek()).min()?;
             indexed.next_if_eq(&next);
@@ -255,7 +259,7 @@ impl Sessions {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.index.memory() + self.states.memory() + self.updates.memory()
+        self.index.memory() + self.updates.memory()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Large bodies shared by several queues. A commit record stores them once, with the ops of the
 //! first queue; the ops of other queues refer to that location.
 
-use super::LoggedChunk;
 use crate::block::Block;
 use crate::ids::Seq;
+use crate::queue::storage::stored::LoggedChunk;
 use crate::record::Body;
 use bytes::Bytes;
 use foldhash::HashMap;

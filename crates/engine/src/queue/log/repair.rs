@@ -6,14 +6,15 @@
 //!
 //! *Invariant:* the block of a damaged chunk stays in memory until its replacement is stored.
 
-use super::Queue;
+use super::Log;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::effects::Effects;
+#[cfg(doc)]
+use crate::queue::Queue;
 use crate::queue::ranges::{positions, seq_range};
 use crate::queue::storage::chunk::ChunkState;
-use crate::queue::storage::excerpt::{Assembled, Excerpt};
+use crate::queue::storage::excerpt::Excerpt;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::ops::DropReason;
+use crate::queue::storage::paging::Needs;
 use crate::queue::storage::stored::{Checkpoint, ChunkId};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -49,8 +50,7 @@ pub struct Restored {
     pub n_lost: u64,
 }
 
-#[doc(hidden)]
-impl Queue {
+impl Log {
     /// Returns a chunk unless it is obsolete.
     #[must_use]
     pub fn live_chunk(&self, id: ChunkId) -> Option<LiveChunk> {
@@ -94,7 +94,7 @@ impl Queue {
     }
 
     /// Records that a chunk cannot be read. It may be that of a checkpoint that has been written
-    /// but not yet passed to [`Self::checkpoint_stored`].
+    /// but not yet passed to [`Queue::checkpoint_stored`].
     pub fn mark_damaged(&mut self, id: ChunkId) {
         let level = self.messages.level_mut(id.first.level());
         let slot = level.and_then(|level| level.slot_mut(id.first.index()));
@@ -108,41 +108,11 @@ impl Queue {
         }
     }
 
-    /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
-    /// changes nothing.
-    pub fn restore_chunk(
-        &mut self,
-        id: ChunkId,
-        excerpts: &[Excerpt],
-        if_absent: IfAbsent,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) -> Option<Restored> {
-        let range = positions(self.live_chunk(id).filter(|chunk| !chunk.is_resident)?.positions);
-        let (priority, first) = (id.first.level(), id.first.index());
-        let at = self.messages.index_of(priority)?;
-        let slot = self.messages[at].slot(first)?;
-        let Assembled { data, absent } = slot.assemble(priority, excerpts, self.format);
-        if !absent.is_empty() && (if_absent == IfAbsent::Wait || !self.replica.is_leader()) {
-            return None;
-        }
-        // This ends the wait of the delayed messages for the chunk.
-        self.parked.read_due_ahead(&mut self.messages[at], &range, &data, &self.settings);
-        absent.iter().for_each(|part| self.discard(at, part, DropReason::Lost, fx));
-        if self.live_chunk(id).is_some() {
-            self.mark_damaged(id);
-            let is_loaded = self.messages.load(at, first, &range, &data, &mut self.parked);
-            assert!(is_loaded, "an assembled chunk has all live messages of its slot");
-        }
-        self.finish_load(id, &range, data.len(), now, fx);
-        Some(Restored { n_lost: absent.len() })
-    }
-
     /// Builds a checkpoint that replaces the damaged chunks whose blocks are in memory, and deletes
     /// the obsolete ones. The rules of [`Queue::checkpoint`] apply to it.
     #[must_use]
     pub fn replace_damaged_chunks(&mut self) -> Checkpoint {
-        self.pager().replace_damaged_chunks()
+        self.pager(Needs::default()).replace_damaged_chunks()
     }
 }
 

@@ -6,123 +6,98 @@
 //! it has given the lock to another. In a queue with sessions the holder is the consumer that owns
 //! the session, and its locks last as long as it does.
 
-use super::Queue;
+use super::WorkDelivery;
+use super::lookups::LEVEL;
 use crate::amendment::Amendment;
 use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::limits::LOCK_BYTES_MAX;
 use crate::queue::deaths;
-use crate::queue::delivery::work::lookups::{LEVEL, Lock};
+use crate::queue::delivery::work::lookups::Lock;
 use crate::queue::delivery::work::numbered::{Shown, position};
 use crate::queue::delivery::work::{lookups, numbered};
 use crate::queue::effects::Effects;
+use crate::queue::features::delays;
 use crate::queue::features::last_use::LastUse;
+use crate::queue::log::Log;
 use crate::queue::lookup::{
     DeferredSettlement, Demand, FIRST_ID, Found, Lookup, LookupError, Progress, State,
 };
 use crate::queue::ranges::n_in;
-use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
+use crate::queue::tracking::StreamError;
 use crate::time::Timestamp;
 use leveret_model::behaviour::Behaviour;
 use std::collections::BTreeSet;
 
 type Step = Result<Progress, LookupError>;
 
-#[doc(hidden)]
-impl Queue {
-    /// Does one bounded step of a lookup.
-    pub fn look_up(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Progress {
-        let step = self.step_lookup(lookup, now, fx);
-        self.prune_lookups();
-        step.unwrap_or_else(|error| Progress::Answered(Err(error)))
-    }
-
-    /// Returns the number of deferred messages. They count as delayed.
-    #[must_use]
-    pub fn n_deferred(&self) -> u64 {
-        self.parked.n_deferred()
-    }
-
-    /// Returns the number of the other delayed messages.
-    #[must_use]
-    pub fn n_scheduled(&self) -> u64 {
-        self.parked.delayed().n - self.n_deferred()
-    }
-
-    /// Returns the queue's last use, for which a publish does not count. `None` while it may have
-    /// consumers, is paused, or has messages that are scheduled, delivered or on their way out.
-    #[must_use]
-    pub fn unused_since(&self) -> Option<Timestamp> {
-        let counts = self.counts();
-        let is_settled = self.replica.is_serving() && self.replica.knows_consumers();
-        let is_used = counts.consumers > 0 || counts.unacked > 0 || self.replica.is_paused();
-        let has_work = self.n_scheduled() > 0 || self.owes_dead_letters();
-        (is_settled && !is_used && !has_work).then_some(self.last_used.time())
-    }
-}
-
 /// Lookups.
-impl Queue {
-    fn step_lookup(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Step {
-        lookup.check()?;
+impl WorkDelivery {
+    pub(in crate::queue) fn step_lookup(
+        &mut self,
+        log: &mut Log,
+        lookup: &Lookup,
+        last_used: &mut LastUse,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Step {
         let is_peek = matches!(lookup, Lookup::Peek { .. });
         let needs_no_numbers = matches!(lookup, Lookup::Session(_) | Lookup::ConfirmRemoval(_));
-        let is_numbered = self.behaviours.has(Behaviour::NumbersMessages);
-        if self.closed {
-            return Err(LookupError::QueueDeleted);
-        } else if let Lookup::Stream(call) = lookup {
-            return Ok(self.step_stream_call(call, now, fx)?);
+        let is_numbered = log.behaviours.has(Behaviour::NumbersMessages);
+        if let Lookup::Stream(_) = lookup {
+            return Err(StreamError::NotAStream.into());
         } else if let Lookup::CheckRoom(demand) = lookup {
-            return self.check_room(*demand);
-        } else if !is_numbered && !needs_no_numbers && (!is_peek || self.is_stream()) {
+            return self.check_room(log, *demand);
+        } else if !is_numbered && !needs_no_numbers && !is_peek {
             return Err(LookupError::NotNumbered);
-        } else if !self.replica.is_serving() {
+        } else if !log.replica.is_serving() {
             return Ok(Progress::Waiting);
         }
         if !is_peek || is_numbered {
-            self.last_used = LastUse::at(now);
+            *last_used = LastUse::at(now);
         }
         match lookup {
             Lookup::Peek { from, n, session } => {
-                let Some(at) = numbered::sole_level(&self.messages)? else {
+                let Some(at) = numbered::sole_level(&log.messages)? else {
                     return Ok(answer(Found::Messages(Vec::new())));
                 };
-                let shown = Shown { session: session.as_deref(), forwards: self.forwards() };
-                let level = &mut self.messages[at];
+                let shown = Shown { session: session.as_deref(), forwards: log.forwards() };
+                let level = &mut log.messages[at];
                 Ok(numbered::peek(level, (*from, *n), shown, &self.lookups, now, fx))
             }
-            Lookup::Locate(ids) => Ok(self.index_for(ids, fx).unwrap_or_else(|| {
-                let locate =
-                    |id: &u64| self.scheduled(*id, now).into_iter().max().map_or(*id, |at| at + 1);
+            Lookup::Locate(ids) => Ok(self.index_for(log, ids, fx).unwrap_or_else(|| {
+                let locate = |id: &u64| {
+                    self.scheduled(log, *id, now).into_iter().max().map_or(*id, |at| at + 1)
+                };
                 answer(Found::Numbers(ids.iter().map(locate).collect()))
             })),
-            Lookup::Session(call) => Ok(self.step_session_call(call, now, fx)?),
+            Lookup::Session(call) => Ok(self.step_session_call(log, call, now, fx)?),
             Lookup::Stream(_) | Lookup::CheckRoom(_) => unreachable!("it has been answered"),
-            Lookup::ConfirmRemoval(positions) => Ok(self.confirm_removal(positions)),
-            Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
-            Lookup::FindScheduled(numbers) => Ok(self.find_scheduled(numbers, now, fx)),
+            Lookup::ConfirmRemoval(positions) => Ok(log.confirm_removal(positions)),
+            Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(log, numbers, now, fx)),
+            Lookup::FindScheduled(numbers) => Ok(self.find_scheduled(log, numbers, now, fx)),
             Lookup::CancelBefore { numbers, due } => match numbers.first() {
                 Some(number) if now >= *due => Err(LookupError::NotScheduled(*number)),
-                _ => Ok(self.cancel_scheduled(numbers, now, fx)),
+                _ => Ok(self.cancel_scheduled(log, numbers, now, fx)),
             },
             Lookup::Lock { numbers, holder, session } => {
-                self.lock_deferred(numbers, *holder, session.as_deref(), now, fx)
+                self.lock_deferred(log, numbers, *holder, session.as_deref(), now, fx)
             }
-            Lookup::Renew { numbers, holder } => self.renew_deferred(numbers, *holder, now),
+            Lookup::Renew { numbers, holder } => self.renew_deferred(log, numbers, *holder, now),
             Lookup::Settle { numbers, holder, how, headers } => {
-                let held = self.held_by(*holder, numbers, now)?;
-                self.settle_deferred(&held, *holder, (how, headers), now, fx)
+                let held = self.held_by(log, *holder, numbers, now)?;
+                self.settle_deferred(log, &held, *holder, (how, headers), now, fx)
             }
         }
     }
 
-    fn check_room(&self, demand: Demand) -> Step {
-        if !self.replica.is_leader() {
+    fn check_room(&self, log: &Log, demand: Demand) -> Step {
+        if !log.replica.is_leader() {
             Ok(Progress::Waiting)
-        } else if self.has_room_for(demand) {
+        } else if self.has_room_for(log, demand) {
             Ok(answer(Found::Done))
-        } else if self.replica.holds_deliveries() {
+        } else if log.replica.holds_deliveries() {
             // The messages that consumers hold count as ready meanwhile.
             Ok(Progress::Waiting)
         } else {
@@ -132,64 +107,69 @@ impl Queue {
 
     /// Completes the index of scheduled messages if one of `numbers` is an id. Returns the progress
     /// while that takes more steps.
-    fn index_for(&mut self, numbers: &[u64], fx: &mut Effects) -> Option<Progress> {
-        let level = self.messages.level_mut(LEVEL)?;
+    fn index_for(&mut self, log: &mut Log, numbers: &[u64], fx: &mut Effects) -> Option<Progress> {
+        let level = log.messages.level_mut(LEVEL)?;
         numbers.iter().find(|number| **number >= FIRST_ID)?;
         self.lookups.term().index(level, fx)
     }
 
     /// Returns the positions of the scheduled messages with a sequence number or an id.
-    fn scheduled(&mut self, number: u64, now: Timestamp) -> Vec<u64> {
+    fn scheduled(&mut self, log: &Log, number: u64, now: Timestamp) -> Vec<u64> {
         let mut all = Vec::from_iter(self.lookups.term().positions_of(number));
         all.push(position(number));
-        all.retain(|at| self.is_in_state(*at, State::Scheduled, now));
+        all.retain(|at| is_in_state(log, *at, State::Scheduled, now));
         all
     }
 
-    fn find_scheduled(&mut self, numbers: &[u64], now: Timestamp, fx: &mut Effects) -> Progress {
-        if let Some(progress) = self.index_for(numbers, fx) {
+    fn find_scheduled(
+        &mut self,
+        log: &mut Log,
+        numbers: &[u64],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Progress {
+        if let Some(progress) = self.index_for(log, numbers, fx) {
             return progress;
         }
         let with_due = |number: &u64| {
-            let positions = self.scheduled(*number, now);
-            let marks = self.messages.level(LEVEL)?.marks.as_ref()?;
+            let positions = self.scheduled(log, *number, now);
+            let marks = log.messages.level(LEVEL)?.marks.as_ref()?;
             Some((*number, positions.into_iter().filter_map(|at| marks.due(at)).min()?))
         };
         answer(Found::Scheduled(numbers.iter().filter_map(with_due).collect()))
     }
 
-    fn cancel_scheduled(&mut self, numbers: &[u64], now: Timestamp, fx: &mut Effects) -> Progress {
-        if let Some(progress) = self.index_for(numbers, fx) {
+    fn cancel_scheduled(
+        &mut self,
+        log: &mut Log,
+        numbers: &[u64],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Progress {
+        if let Some(progress) = self.index_for(log, numbers, fx) {
             return progress;
         }
-        let all = BTreeSet::from_iter(numbers.iter().flat_map(|it| self.scheduled(*it, now)));
+        let all = BTreeSet::from_iter(numbers.iter().flat_map(|it| self.scheduled(log, *it, now)));
         let ranges = Vec::from_iter(all.into_iter().map(|at| one(Seq::new(LEVEL, at))));
-        self.emit_purge(n_in(&ranges), ranges, fx);
-        self.done_when_durable()
-    }
-
-    fn confirm_removal(&mut self, positions: &[u64]) -> Progress {
-        let is_live = |seq: Seq| {
-            self.messages.level(seq.level()).is_some_and(|level| level.is_live(seq.index()))
-        };
-        let live = Vec::from_iter(positions.iter().copied().filter(|at| is_live(Seq(*at))));
-        if live.is_empty() { self.done_when_durable() } else { answer(Found::Numbers(live)) }
+        log.emit_purge(n_in(&ranges), ranges, fx, &mut self.backlog);
+        log.done_when_durable()
     }
 
     fn lock_deferred(
         &mut self,
+        log: &mut Log,
         numbers: &[u64],
         holder: u64,
         session: Option<&str>,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Step {
-        if self.replica.is_paused() {
+        if log.replica.is_paused() {
             return Err(LookupError::Unavailable);
         }
         // Only a session's owner asks for its messages, and an earlier owner's locks are over.
         let takes_over = session.is_some() && self.requires_session();
-        let is_deferred = |it: &&u64| self.is_in_state(position(**it), State::Deferred, now);
+        let is_deferred = |it: &&u64| is_in_state(log, position(**it), State::Deferred, now);
         if let Some(unknown) = numbers.iter().find(|it| !is_deferred(it)) {
             return Err(LookupError::NotFound(*unknown));
         } else if !takes_over && let Some(locked) = self.locked_by_other(holder, numbers, now) {
@@ -198,14 +178,14 @@ impl Queue {
         let mut seen = BTreeSet::new();
         let all = numbers.iter().map(|it| numbered_seq(*it)).filter(|it| seen.insert(*it));
         let all = Vec::from_iter(all);
-        if !self.load_deferred(&all, fx)? {
+        if !load_deferred(log, &all, fx)? {
             return Ok(Progress::Waiting);
         }
-        self.check_receivable(&all, session, now, fx)?;
-        self.fail_unsettled(&all, holder, fx)?;
+        self.check_receivable(log, &all, session, now, fx)?;
+        self.fail_unsettled(log, &all, holder, fx)?;
         self.start_locks(all.iter().copied(), holder, now);
         let read = |seq: &Seq| {
-            let level = self.messages.level(LEVEL);
+            let level = log.messages.level(LEVEL);
             let Some((level, piece)) = level.and_then(|it| Some((it, it.piece(at_only(*seq))?)))
             else {
                 unreachable!("the messages are in memory")
@@ -215,21 +195,11 @@ impl Queue {
         Ok(answer(Found::Messages(all.iter().map(read).collect())))
     }
 
-    /// Requests the messages that are paged out, and returns whether there are none.
-    fn load_deferred(&mut self, all: &[Seq], fx: &mut Effects) -> Result<bool, LookupError> {
-        let Some(level) = self.messages.level_mut(LEVEL) else { return Ok(true) };
-        let bytes: u64 = all.iter().map(|seq| level.amount(at_only(*seq)).bytes).sum();
-        if all.len() > 1 && bytes > LOCK_BYTES_MAX {
-            return Err(LookupError::TooLarge);
-        }
-        all.iter().for_each(|seq| level.request_chunks(seq.index(), 1, &mut fx.loads));
-        Ok(all.iter().all(|seq| level.piece(at_only(*seq)).is_some()))
-    }
-
     /// Fails unless all these resident messages belong to the session and are alive. A deferred
     /// message expires only now, when it is asked for.
     fn check_receivable(
         &mut self,
+        log: &mut Log,
         all: &[Seq],
         session: Option<&str>,
         now: Timestamp,
@@ -237,11 +207,11 @@ impl Queue {
     ) -> Result<(), LookupError> {
         let mut missing = None;
         for seq in all {
-            let piece = self.messages.level(LEVEL).and_then(|level| level.piece(at_only(*seq)));
+            let piece = log.messages.level(LEVEL).and_then(|level| level.piece(at_only(*seq)));
             let piece = piece.filter(|piece| numbered::is_in_session(*piece, session));
             match piece.map(|piece| numbered::has_expired(piece, now)) {
                 Some(false) => continue,
-                Some(true) => self.discard_deferred(*seq, DropReason::Expired, fx),
+                Some(true) => self.discard_deferred(log, *seq, DropReason::Expired, fx),
                 None => {}
             }
             missing.get_or_insert_with(|| seq.index() + 1);
@@ -253,13 +223,15 @@ impl Queue {
     /// of the messages over the delivery limit.
     fn fail_unsettled(
         &mut self,
+        log: &mut Log,
         all: &[Seq],
         holder: u64,
         fx: &mut Effects,
     ) -> Result<(), LookupError> {
         let mut missing = None;
         for &seq in all {
-            if self.end_lock(seq, |earlier| earlier != holder) && !self.fail_deferred(seq, fx) {
+            if self.end_lock(seq, |earlier| earlier != holder) && !self.fail_deferred(log, seq, fx)
+            {
                 missing.get_or_insert_with(|| seq.index() + 1);
             }
         }
@@ -273,23 +245,27 @@ impl Queue {
     }
 
     /// Counts a failed delivery of a deferred message, and returns whether it stays in the queue.
-    fn fail_deferred(&mut self, seq: Seq, fx: &mut Effects) -> bool {
-        self.emit(QueueOp::Return { range: one(seq), from: ReturnCause::Failure }, fx);
-        let marks = self.messages.level(LEVEL).and_then(|level| level.marks.as_ref());
+    fn fail_deferred(&mut self, log: &mut Log, seq: Seq, fx: &mut Effects) -> bool {
+        log.emit(
+            QueueOp::Return { range: one(seq), from: ReturnCause::Failure },
+            fx,
+            &mut self.backlog,
+        );
+        let marks = log.messages.level(LEVEL).and_then(|level| level.marks.as_ref());
         let n_failures = marks.map_or(0, |marks| marks.own_failures(seq.index()));
-        let stays = self.settings.delivery_limit.is_none_or(|limit| n_failures <= limit);
+        let stays = log.settings.delivery_limit.is_none_or(|limit| n_failures <= limit);
         if !stays {
-            self.discard_deferred(seq, DropReason::DeliveryLimit, fx);
+            self.discard_deferred(log, seq, DropReason::DeliveryLimit, fx);
         }
         stays
     }
 
     /// Restarts locks. Unlike a settlement, it fails for every lock that is known to have ended.
-    fn renew_deferred(&mut self, numbers: &[u64], holder: u64, now: Timestamp) -> Step {
+    fn renew_deferred(&mut self, log: &Log, numbers: &[u64], holder: u64, now: Timestamp) -> Step {
         let owner = ConsumerId(holder);
-        let owns_session = match self.groups.sessions() {
+        let owns_session = match self.backlog.groups.sessions() {
             // The lookup may have overtaken the owner on its way to a new leader.
-            Some(sessions) if sessions.awaits_owners && self.consumer(owner).is_none() => {
+            Some(sessions) if sessions.awaits_owners && !self.has_consumer(owner) => {
                 return Ok(Progress::Waiting);
             }
             sessions => sessions.map(|sessions| sessions.of(owner).is_some()),
@@ -300,7 +276,7 @@ impl Queue {
         };
         let is_held = |number: u64| {
             owns_session != Some(false)
-                && self.is_in_state(position(number), State::Deferred, now)
+                && is_in_state(log, position(number), State::Deferred, now)
                 && self.lookups.lock(position(number)).is_none_or(is_current)
         };
         if let Some(lost) = numbers.iter().find(|number| !is_held(**number)) {
@@ -326,6 +302,7 @@ impl Queue {
     /// earlier attempt of the same lookup.
     fn held_by(
         &self,
+        log: &Log,
         holder: u64,
         numbers: &[u64],
         now: Timestamp,
@@ -333,10 +310,10 @@ impl Queue {
         if let Some(lost) = self.locked_by_other(holder, numbers, now) {
             return Err(LookupError::LockLost(lost));
         }
-        let is_deferred = |it: &u64| self.is_in_state(position(*it), State::Deferred, now);
+        let is_deferred = |it: &u64| is_in_state(log, position(*it), State::Deferred, now);
         // A failover can undo a deferral that was not durable yet.
         let is_alive = |at| {
-            let level = self.messages.level(LEVEL).filter(|level| level.is_live(at));
+            let level = log.messages.level(LEVEL).filter(|level| level.is_live(at));
             level.is_some_and(|it| it.marks.as_ref().is_none_or(|marks| marks.death(at).is_none()))
         };
         if let Some(lost) = numbers.iter().find(|it| !is_deferred(it) && is_alive(position(**it))) {
@@ -352,6 +329,7 @@ impl Queue {
 
     fn settle_deferred(
         &mut self,
+        log: &mut Log,
         held: &BTreeSet<Seq>,
         holder: u64,
         (how, headers): (&DeferredSettlement, &[u8]),
@@ -359,7 +337,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> Step {
         let reason = match how {
-            DeferredSettlement::DeadLetter(_) if self.settings.dead_letter.is_none() => {
+            DeferredSettlement::DeadLetter(_) if log.settings.dead_letter.is_none() => {
                 return Err(LookupError::NoDeadLetterExchange);
             }
             DeferredSettlement::DeadLetter(reason) => reason.clone(),
@@ -367,96 +345,103 @@ impl Queue {
         };
         let annotation = Annotation { reason, delay_ms: None };
         let amendment = Amendment { annotation, headers: headers.to_vec(), author: None };
-        for seq in held.iter().filter(|_| *how != DeferredSettlement::Complete) {
-            self.amend(*seq, &amendment, now, fx).map_err(|_| LookupError::AnnotationRefused)?;
+        if *how != DeferredSettlement::Complete {
+            for seq in held {
+                self.amend(log, *seq, &amendment, now, fx)
+                    .map_err(|_| LookupError::AnnotationRefused)?;
+            }
         }
         for &seq in held {
             // A repeated lookup finds the lock ended, and counts no second failure.
             let was_locked = self.end_lock(seq, |own| own == holder);
             match how {
                 DeferredSettlement::Complete => {
-                    self.stats.acked += 1;
-                    self.emit(QueueOp::Ack(AckRanges::from([one(seq)])), fx);
+                    log.stats.acked += 1;
+                    log.emit(QueueOp::Ack(AckRanges::from([one(seq)])), fx, &mut self.backlog);
                 }
                 DeferredSettlement::DeadLetter(_) => {
                     if was_locked {
                         let from = ReturnCause::Failure;
-                        self.emit(QueueOp::Return { range: one(seq), from }, fx);
+                        log.emit(QueueOp::Return { range: one(seq), from }, fx, &mut self.backlog);
                     }
-                    self.discard_deferred(seq, DropReason::Rejected, fx);
+                    self.discard_deferred(log, seq, DropReason::Rejected, fx);
                 }
-                DeferredSettlement::Abandon if was_locked => _ = self.fail_deferred(seq, fx),
+                DeferredSettlement::Abandon if was_locked => _ = self.fail_deferred(log, seq, fx),
                 DeferredSettlement::Abandon | DeferredSettlement::Release => {}
             }
         }
-        Ok(self.done_when_durable())
+        Ok(log.done_when_durable())
     }
 
     /// Drops a deferred message or parks it as a dead letter, which needs no read from disk.
-    fn discard_deferred(&mut self, seq: Seq, reason: DropReason, fx: &mut Effects) {
-        let Some(at) = self.messages.index_of(LEVEL) else { unreachable!("it has a message") };
-        if !self.dead_letters(reason) {
-            return self.discard(at, at_only(seq), reason, fx);
+    fn discard_deferred(&mut self, log: &mut Log, seq: Seq, reason: DropReason, fx: &mut Effects) {
+        let Some(at) = log.messages.index_of(LEVEL) else { unreachable!("it has a message") };
+        if !log.dead_letters(reason) {
+            return self.backlog.discard(log, at, at_only(seq), reason, fx);
         }
-        deaths::count(&self.settings, 1, reason, fx);
-        self.emit(QueueOp::Die { range: one(seq), reason }, fx);
-        self.send_dead_letters(fx);
-    }
-
-    fn is_in_state(&self, at: u64, state: State, now: Timestamp) -> bool {
-        self.messages.level(LEVEL).is_some_and(|level| lookups::state(level, at, now) == state)
-    }
-
-    /// Waits for the last op, which covers an earlier attempt of the same lookup too.
-    fn done_when_durable(&mut self) -> Progress {
-        let Some(op) = self.last_op().filter(|op| !self.log.is_durable(*op)) else {
-            return answer(Found::Done);
-        };
-        self.log.note_awaited(op);
-        Progress::Changed(op)
+        deaths::count(&log.settings, 1, reason, fx);
+        log.emit(QueueOp::Die { range: one(seq), reason }, fx, &mut self.backlog);
+        log.send_dead_letters(fx);
     }
 
     #[inline]
-    pub(super) fn prune_lookups(&mut self) {
-        self.lookups.prune(&self.messages, self.parked.delayed().n);
+    pub(in crate::queue) fn prune_lookups(&mut self, log: &Log) {
+        self.lookups.prune(&log.messages, log.parked.delayed().n);
     }
 }
 
-/// Scheduled messages.
-impl Queue {
-    #[inline]
-    pub(super) fn schedules_messages(&self) -> bool {
-        self.behaviours.has(Behaviour::SchedulesMessages)
-    }
-
-    /// Makes the earliest delayed message ready if it is due, and returns whether it was.
-    pub(super) fn release_next(&mut self, now: Timestamp) -> bool {
-        let Some(first) = self.parked.pop_due(now) else { return false };
-        let level = self.messages.level(first.level()).filter(|_| self.schedules_messages());
-        let is_new = level.is_some_and(|level| lookups::is_undelivered(level, first.index()));
-        let cause = if is_new { Return::Scheduled } else { Return::Due };
-        self.transition(one(first), Transition::Ready(cause));
-        true
-    }
-
+/// Scheduled and delayed messages.
+impl WorkDelivery {
     /// Prepares a new leader. No op records the end of a delay, so clients may already hold the
     /// messages that are due, and their settlements would be ignored while these are parked.
-    pub(super) fn take_over_schedules(&mut self, now: Timestamp) {
-        if let Some(level) = self.messages.level(LEVEL).filter(|_| self.schedules_messages()) {
+    pub(super) fn take_over_schedules(&mut self, log: &mut Log, now: Timestamp) {
+        if log.schedules_messages()
+            && let Some(level) = log.messages.level(LEVEL)
+        {
             self.lookups.term().begin(level);
-            while self.release_next(now) {}
+            while self.backlog.release_next(log, now) {}
         }
     }
 
     /// Parks the scheduled messages that the previous leader has left ready.
-    pub(super) fn park_scheduled(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.schedules_messages()
-            && let Some(level) = self.messages.level_mut(LEVEL)
+    fn park_scheduled(&mut self, log: &mut Log, now: Timestamp, fx: &mut Effects) {
+        if log.schedules_messages()
+            && let Some(level) = log.messages.level_mut(LEVEL)
         {
             let ops = self.lookups.term().missing_delays(level, now, fx);
-            self.emit_all(ops, fx);
+            log.emit_all(ops, fx, &mut self.backlog);
         }
     }
+
+    /// Parks the ready messages of a delayed message exchange, or the scheduled ones of a Service
+    /// Bus queue, if this replica leads the queue.
+    pub(in crate::queue) fn park_undelayed(
+        &mut self,
+        log: &mut Log,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.park_scheduled(log, now, fx);
+        if log.settings.delays_for.is_some() && log.replica.is_leader() {
+            let ops = delays::undelayed(&mut log.messages, now, fx);
+            log.emit_all(ops, fx, &mut self.backlog);
+        }
+    }
+}
+
+/// Requests the messages that are paged out, and returns whether there are none.
+fn load_deferred(log: &mut Log, all: &[Seq], fx: &mut Effects) -> Result<bool, LookupError> {
+    let Some(level) = log.messages.level_mut(LEVEL) else { return Ok(true) };
+    let bytes: u64 = all.iter().map(|seq| level.amount(at_only(*seq)).bytes).sum();
+    if all.len() > 1 && bytes > LOCK_BYTES_MAX {
+        return Err(LookupError::TooLarge);
+    }
+    all.iter().for_each(|seq| level.request_chunks(seq.index(), 1, &mut fx.loads));
+    Ok(all.iter().all(|seq| level.piece(at_only(*seq)).is_some()))
+}
+
+fn is_in_state(log: &Log, at: u64, state: State, now: Timestamp) -> bool {
+    log.messages.level(LEVEL).is_some_and(|level| lookups::state(level, at, now) == state)
 }
 
 fn answer(found: Found) -> Progress {

@@ -1,0 +1,161 @@
+//! [`Deliverer`]: either kind of delivery, with the steps that both have.
+
+use crate::ids::{ConsumerId, Seq, SeqRange};
+use crate::queue::delivery::consumers::Consumers;
+use crate::queue::delivery::stream::StreamDelivery;
+use crate::queue::delivery::work::WorkDelivery;
+use crate::queue::delivery::work::groups::Groups;
+use crate::queue::delivery::work::limits::LengthLimits;
+use crate::queue::effects::{Effects, PublishBatch};
+use crate::queue::log::append::Attempt;
+use crate::queue::log::{Log, Observer};
+use crate::queue::storage::messages::transition::Transition;
+use crate::queue::storage::ops::DiskFootprint;
+use crate::queue::storage::paging::Pager;
+use crate::settings::EffectiveSettings;
+use crate::time::Timestamp;
+
+/// The delivery of a queue. Its kind never changes.
+#[derive(Debug)]
+pub(in crate::queue) enum Deliverer {
+    Work(WorkDelivery),
+    Stream(Box<StreamDelivery>),
+}
+
+impl Observer for Deliverer {
+    fn on_append(&mut self, first: Seq, now: Timestamp) {
+        match self {
+            Self::Work(work) => work.backlog.on_append(first, now),
+            Self::Stream(stream) => stream.on_append(first, now),
+        }
+    }
+
+    #[inline(always)]
+    fn on_transition(
+        &mut self,
+        log: &Log,
+        range: SeqRange,
+        to: Transition,
+        on_disk: DiskFootprint,
+    ) {
+        match self {
+            Self::Work(work) => work.backlog.on_transition(log, range, to, on_disk),
+            Self::Stream(stream) => stream.on_transition(log, range, to, on_disk),
+        }
+    }
+}
+
+impl Deliverer {
+    pub(in crate::queue) fn new(settings: &EffectiveSettings, now: Timestamp) -> Self {
+        match settings.stream {
+            Some(_) => Self::Stream(Box::default()),
+            None => Self::Work(WorkDelivery::new(settings, now)),
+        }
+    }
+
+    #[inline]
+    pub(in crate::queue) fn consumers(&self) -> Option<&Consumers> {
+        match self {
+            Self::Work(work) => work.consumers.as_deref(),
+            Self::Stream(stream) => stream.consumers.as_deref(),
+        }
+    }
+
+    #[inline]
+    pub(in crate::queue) fn consumers_mut(&mut self) -> Option<&mut Consumers> {
+        match self {
+            Self::Work(work) => work.consumers.as_deref_mut(),
+            Self::Stream(stream) => stream.consumers.as_deref_mut(),
+        }
+    }
+
+    /// Returns the message groups of a work queue.
+    #[inline]
+    pub(in crate::queue) fn groups(&self) -> Option<&Groups> {
+        match self {
+            Self::Work(work) => Some(&work.backlog.groups),
+            Self::Stream(_) => None,
+        }
+    }
+
+    /// Whether a consumer is no member of a stream's group, or one that holds its turn.
+    pub(in crate::queue) fn holds_turn(&self, id: ConsumerId) -> bool {
+        match self {
+            Self::Work(_) => true,
+            Self::Stream(stream) => stream.holds_turn(id),
+        }
+    }
+
+    pub(in crate::queue) fn length_limits<'a>(&'a self, log: &'a Log) -> LengthLimits<'a> {
+        match self {
+            Self::Work(work) => work.length_limits(log),
+            Self::Stream(_) => LengthLimits::of(log),
+        }
+    }
+
+    pub(in crate::queue) fn is_loading(&self, log: &Log) -> bool {
+        match self {
+            Self::Work(work) => work.backlog.is_loading(log),
+            Self::Stream(_) => log.is_head_paged_out(),
+        }
+    }
+
+    /// Returns a pager that keeps what the consumers need.
+    pub(in crate::queue) fn pager<'a>(&self, log: &'a mut Log) -> Pager<'a> {
+        let needs = match self {
+            Self::Work(work) => work.needs(log),
+            Self::Stream(stream) => stream.needs(log),
+        };
+        log.pager(needs)
+    }
+
+    #[inline(always)]
+    pub(in crate::queue) fn publish(
+        &mut self,
+        log: &mut Log,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        match self {
+            Self::Work(work) => work.publish(log, batch, attempt, now, fx),
+            Self::Stream(stream) => stream.publish(log, batch, now, fx),
+        }
+    }
+
+    /// Offers the ready messages to the consumers.
+    pub(in crate::queue) fn serve(&mut self, log: &mut Log, now: Timestamp, fx: &mut Effects) {
+        match self {
+            Self::Work(work) => work.assign(log, now, fx),
+            Self::Stream(stream) => stream.wake_all(log, fx),
+        }
+    }
+
+    /// Forgets the unacknowledged messages, which all become ready. Otherwise a redelivered message
+    /// would count twice against its consumer's prefetch, but be settled only once.
+    pub(in crate::queue) fn end_term(&mut self) {
+        let consumers = match self {
+            Self::Work(work) => {
+                work.end_term();
+                &mut work.consumers
+            }
+            Self::Stream(stream) => &mut stream.consumers,
+        };
+        if let Some(consumers) = consumers {
+            consumers.clear_unacked();
+        }
+        consumers.take_if(|consumers| consumers.is_vacant());
+    }
+
+    /// Removes all consumers without notifying them, and gives their credit back.
+    pub(in crate::queue) fn forget_consumers(&mut self) {
+        if let Some(consumers) = self.consumers() {
+            consumers.give_all_credit_back();
+        }
+        match self {
+            Self::Work(work) => work.forget_consumers(),
+            Self::Stream(stream) => **stream = StreamDelivery::default(),
+        }
+    }
+}

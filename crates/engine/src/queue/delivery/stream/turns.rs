@@ -1,0 +1,235 @@
+//! Passes the turns within the groups of a stream, and stores their progress.
+
+use super::StreamDelivery;
+use crate::drops::DropCause;
+use crate::ids::{ChannelKey, ConsumerId, SeqRange};
+use crate::queue::delivery::reader::Reader;
+use crate::queue::delivery::stream::groups::letters::{GroupLetter, GroupLetterAnswer};
+use crate::queue::effects::Effects;
+use crate::queue::features::stream::references::{Action, StoredOffset};
+use crate::queue::features::stream::{LEVEL, StreamOffset};
+use crate::queue::log::Log;
+use crate::queue::membership::{GroupIncident, MemberNotice, Standing};
+use crate::queue::tracking::{Reference, Start};
+use crate::time::Timestamp;
+
+/// The exchange with the node.
+impl StreamDelivery {
+    pub(in crate::queue) fn await_group_members(&mut self) {
+        self.groups.awaits_members = true;
+        for consumer in self.consumers.iter_mut().flat_map(|all| all.all_mut()) {
+            consumer.reader.is_held |= self.groups.standing(consumer.spec.id).is_some();
+        }
+    }
+
+    /// Ends the wait for the members of an earlier leader, if there is one.
+    pub(in crate::queue) fn end_member_wait(
+        &mut self,
+        log: &mut Log,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if std::mem::take(&mut self.groups.awaits_members) {
+            self.review_all_groups(log, now, fx);
+        }
+    }
+
+    /// Forgets the progress of the groups, because another leader can reset their offsets.
+    pub(in crate::queue) fn step_down(&mut self) {
+        self.groups.forget_progress();
+    }
+
+    pub(in crate::queue) fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
+        self.groups.held()
+    }
+
+    #[inline]
+    pub(in crate::queue) fn take_member_notices(
+        &mut self,
+    ) -> Vec<(ChannelKey, ConsumerId, MemberNotice)> {
+        self.groups.take_notices()
+    }
+
+    #[inline]
+    pub(in crate::queue) fn take_group_incidents(&mut self) -> Vec<GroupIncident> {
+        self.groups.take_incidents()
+    }
+
+    #[inline]
+    pub(in crate::queue) fn pop_group_letter(&mut self) -> Option<GroupLetter> {
+        self.groups.pop_letter()
+    }
+
+    pub(in crate::queue) fn answer_group_letter(
+        &mut self,
+        log: &mut Log,
+        ticket: u64,
+        answer: GroupLetterAnswer,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.groups.answer_letter(ticket, answer, now);
+        self.review_groups(log, now, fx);
+    }
+
+    /// Whether a consumer is no member of a group, or one that holds its turn.
+    pub(in crate::queue) fn holds_turn(&self, id: ConsumerId) -> bool {
+        self.groups.standing(id) != Some(Standing::Waiting)
+    }
+}
+
+/// Turns.
+impl StreamDelivery {
+    /// Stores the progress of the groups that have changed, and passes their turns.
+    #[inline]
+    pub(super) fn review_groups(&mut self, log: &mut Log, now: Timestamp, fx: &mut Effects) {
+        while let Some(group) = self.groups.pop_changed() {
+            self.review_group(log, &group, now, fx);
+        }
+    }
+
+    /// Like [`Self::review_groups`], after a change that concerns them all.
+    pub(in crate::queue) fn review_all_groups(
+        &mut self,
+        log: &mut Log,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.groups.mark_all_changed();
+        self.review_groups(log, now, fx);
+    }
+
+    /// Marks the messages after each stored offset as redelivered to its group. Only the earlier
+    /// leader or process knew which of them the group has had.
+    pub(super) fn mark_group_backlogs(&mut self, log: &mut Log) {
+        let (_, end) = log.offsets();
+        for (group, stored) in log.tables.expect_stream().references.offsets() {
+            self.groups.mark_repeats(group, stored.next()..end);
+        }
+    }
+
+    fn review_group(&mut self, log: &mut Log, group: &Reference, now: Timestamp, fx: &mut Effects) {
+        let is_leader = log.replica.is_leader();
+        let may_decide = self.may_pass_turns(log);
+        let stored = log.tables.expect_stream().references.offset(group).map(StoredOffset::next);
+        // A letter can be confirmed, or a message skipped, when no member reads on.
+        let settled = stored.and_then(|from| self.groups.settled_from(group, from));
+        if let Some(next) = self.groups.processed_upto(group).max(settled)
+            && is_leader
+            && Some(next) > stored
+        {
+            self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
+        }
+        let next =
+            log.tables.expect_stream().references.offset(group).map_or(0, StoredOffset::next);
+        self.groups.forget_progress_below(group, next);
+        if may_decide && let Some((member, first)) = self.groups.decide(group, now) {
+            self.start_at_stored_offset(log, group, member, first, now, fx);
+        }
+        self.pass_on_failures(log, group, now, fx);
+        for (id, may_read) in Vec::from_iter(self.groups.readers(group)) {
+            if let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) {
+                consumer.reader.is_held = !may_read;
+            }
+            if may_read {
+                self.wake(log, id, fx);
+            }
+        }
+    }
+
+    /// Counts the dead and the skipped messages, and hands out the next dead letter of a group.
+    fn pass_on_failures(&mut self, log: &mut Log, group: &str, now: Timestamp, fx: &mut Effects) {
+        self.groups.report_deaths(fx);
+        let n_skipped = self.groups.take_skipped();
+        if n_skipped > 0 {
+            log.report_drop(DropCause::DeliveryLimit, n_skipped, fx);
+        }
+        if log.replica.is_delivery_enabled()
+            && let Some(level) = log.messages.level_mut(LEVEL)
+        {
+            self.groups.send_letter(group, &log.identity, level, now, fx);
+        }
+    }
+
+    fn may_pass_turns(&self, log: &Log) -> bool {
+        log.replica.is_delivery_enabled() && !self.groups.awaits_members
+    }
+
+    /// Starts a member after the offset of its group. If there is none, its start is stored, so
+    /// that a successor misses nothing.
+    fn start_at_stored_offset(
+        &mut self,
+        log: &mut Log,
+        group: &Reference,
+        member: ConsumerId,
+        first: Start,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let stored = log.tables.expect_stream().references.offset(group);
+        let start = stored.map_or(first, |offset| Start::Offset(offset.next()));
+        let from = match (log.extent().map(|extent| extent.resolve(start)), start) {
+            (Some(Ok(offset)), _) => StreamOffset::At(offset),
+            (_, Start::Time(time)) => StreamOffset::Since(time),
+            _ => unreachable!("only a time can need a block"),
+        };
+        let offset = StoredOffset::before(self.start_member(log, member, from, now));
+        if let Some(stored) = stored {
+            self.groups.note_jump(member, stored.next(), offset.next());
+        }
+        if stored != Some(offset) {
+            self.emit_tracking(log, group, Action::StoreOffset(offset), fx);
+        }
+    }
+
+    /// Starts a member that has answered its activation. Any other is ignored.
+    pub(super) fn start_offered_member(
+        &mut self,
+        log: &mut Log,
+        member: ConsumerId,
+        offset: u64,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let is_offered = self.groups.standing(member) == Some(Standing::Offered);
+        if is_offered && self.consumers.as_ref().is_some_and(|all| all.running(member).is_some()) {
+            self.start_member(log, member, StreamOffset::At(offset), now);
+            self.review_groups(log, now, fx);
+        }
+    }
+
+    /// Moves the reader of a member, and returns its offset. The next review lets it read.
+    fn start_member(
+        &mut self,
+        log: &Log,
+        id: ConsumerId,
+        from: StreamOffset,
+        now: Timestamp,
+    ) -> u64 {
+        let mut reader = Reader::new(from, log, now);
+        reader.is_held = true;
+        let offset = reader.next();
+        let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) else {
+            unreachable!("a member that is not cancelled is a consumer");
+        };
+        consumer.reader = reader;
+        self.groups.start(id, offset, now);
+        offset
+    }
+
+    /// Ends the turns that their members have not taken up or given up in time, and repeats the
+    /// dead letters that are due.
+    pub(super) fn tick_groups(&mut self, log: &mut Log, now: Timestamp, fx: &mut Effects) {
+        self.groups.resume_letters(now);
+        self.review_groups(log, now, fx);
+        while let Some((_, id)) = self.groups.next_deadline().filter(|it| it.0 <= now) {
+            if self.may_pass_turns(log) {
+                self.groups.end_late_turn(id, now);
+            } else {
+                // The delay is the leader's.
+                self.groups.clear_deadline(id);
+            }
+            self.review_groups(log, now, fx);
+        }
+    }
+}
