@@ -252,7 +252,9 @@ impl Consumers {
         let served = keys.clone().find(|key| !self.get(*key).is_some_and(Consumer::is_cut_off));
         self.active = served.or_else(|| keys.next());
         self.is_yielding = self.active != served;
-        served.into_iter().for_each(|key| self.add_to_ring(key));
+        if let Some(key) = served {
+            self.add_to_ring(key);
+        }
     }
 
     /// Takes a consumer out of turn. A single active one yields once its messages are settled.
@@ -362,7 +364,10 @@ impl Consumers {
     /// back in turn, before it settles messages. It would otherwise reuse all the credit it frees.
     #[inline]
     pub(in crate::queue) fn readmit_longer_waiting(&mut self, key: u32) {
-        let Some(settling) = self.get(key).filter(|_| self.share_channels) else { return };
+        if !self.share_channels {
+            return;
+        }
+        let Some(settling) = self.get(key) else { return };
         if settling.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0) {
             return;
         }
@@ -413,7 +418,7 @@ impl Consumers {
     pub(in crate::queue) fn eligible(&self) -> impl Iterator<Item = &Consumer> {
         let in_turn = self.rings.iter().flat_map(move |ring| {
             std::iter::successors(self.get(ring.front), move |consumer| {
-                self.get(consumer.next).filter(|_| consumer.next != ring.front)
+                if consumer.next == ring.front { None } else { self.get(consumer.next) }
             })
         });
         in_turn.filter(|consumer| consumer.room() > 0)

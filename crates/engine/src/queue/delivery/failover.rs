@@ -42,10 +42,12 @@ pub(in crate::queue) fn unsuspend(
     key: u32,
     credit: Option<Arc<ChannelCredit>>,
 ) {
-    // The report that it has caught up may have been lost.
-    consumers.get_mut(key).into_iter().for_each(|it| it.lost_probes = None);
-    // So may its flows and deliveries, which its node therefore counts from 0 again.
-    consumers.get_mut(key).and_then(|it| it.change_grant(|grant| *grant = Grant::default()));
+    if let Some(consumer) = consumers.get_mut(key) {
+        // The report that it has caught up may have been lost.
+        consumer.lost_probes = None;
+        // So may its flows and deliveries, which its node therefore counts from 0 again.
+        consumer.change_grant(|grant| *grant = Grant::default());
+    }
     consumers.set_suspended(key, false);
     if let Some((consumer, credit)) = consumers.get_mut(key).zip(credit) {
         consumer.share(credit);

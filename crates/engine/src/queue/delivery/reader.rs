@@ -60,9 +60,12 @@ impl Reader {
 
     /// Returns the number of readable positions that it has yet to examine; 0 while it is held.
     pub(in crate::queue) fn n_ahead(&self, messages: &Messages) -> u64 {
+        if self.is_held {
+            return 0;
+        }
         let ahead =
             |level: &Level| Some(level.visible().saturating_sub(level.live_from(self.next)?));
-        messages.level(LEVEL).filter(|_| !self.is_held).and_then(ahead).unwrap_or(0)
+        messages.level(LEVEL).and_then(ahead).unwrap_or(0)
     }
 
     /// Returns how many leading records of a piece to skip, and how many after them, up to `n`, to

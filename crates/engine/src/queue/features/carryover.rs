@@ -55,7 +55,10 @@ impl Carryover {
     ) -> Option<QueueSettings> {
         let state = self.0.as_mut().filter(|state| state.keeps_classic_levels)?;
         state.keeps_classic_levels = messages.ready().n > 0;
-        let max = state.rules.classic_max_priority.filter(|_| state.keeps_classic_levels)?;
+        if !state.keeps_classic_levels {
+            return None;
+        }
+        let max = state.rules.classic_max_priority?;
         Some(QueueSettings { max_priority: Some(max).filter(|max| *max > 0), ..Default::default() })
     }
 

@@ -128,8 +128,10 @@ impl DeduplicationWindow {
     /// Returns the keys for op `next` while the window is repeated after op `after`. Empty once
     /// that is complete, and while the previous step is not `durable`.
     fn next_repeated(&mut self, after: OpIndex, next: OpIndex, durable: OpIndex) -> Vec<SeenKey> {
-        let Some((end, _)) = self.order.last_key_value().filter(|_| self.complete_from <= after)
-        else {
+        if self.complete_from > after {
+            return Vec::new();
+        }
+        let Some((end, _)) = self.order.last_key_value() else {
             return Vec::new();
         };
         let (first_op, left) = match self.repeating.as_ref().filter(|it| it.first_op > after) {
@@ -297,7 +299,10 @@ impl DeduplicationWindow {
 
     /// Returns the next op of [`Queue::repeat_window`], if one is due.
     pub(in crate::queue) fn repeat_op(&mut self, after: OpIndex, log: &OpLog) -> Option<QueueOp> {
-        let (last, durable) = log.last().zip(log.last_durable()).filter(|_| self.has_window())?;
+        if !self.has_window() {
+            return None;
+        }
+        let (last, durable) = log.last().zip(log.last_durable())?;
         remember_op(self.next_repeated(after, OpIndex(last.0 + 1), durable))
     }
 

@@ -35,8 +35,11 @@ pub(in crate::queue) fn retry(
 
 /// Ends the delayed retries in a loaded chunk no later than their messages expire.
 pub(in crate::queue) fn shortened_retries(level: &Level, chunk: &Range<u64>) -> Vec<QueueOp> {
-    let marks = level.marks.iter().filter(|_| level.any_expires());
-    let shortened = marks.flat_map(|marks| marks.delayed_in(chunk)).filter_map(|(index, due)| {
+    if !level.any_expires() {
+        return Vec::new();
+    }
+    let Some(marks) = &level.marks else { return Vec::new() };
+    let shortened = marks.delayed_in(chunk).filter_map(|(index, due)| {
         let until = expiry_of(level, index).filter(|expiry| *expiry < due && due != DEFERRED)?;
         Some(QueueOp::Delay { range: seq_range(level.priority, &(index..index + 1)), until })
     });

@@ -209,7 +209,9 @@ impl Parked {
         bytes: usize,
         messages: &mut Messages,
     ) {
-        self.0.iter_mut().for_each(|parked| parked.recent.push(first, bytes));
+        if let Some(parked) = &mut self.0 {
+            parked.recent.push(first, bytes);
+        }
         while let Some(parked) = &mut self.0
             && let Some(first) = parked.recent.pop_excess()
         {
@@ -436,7 +438,9 @@ impl Parked {
     }
 
     pub(in crate::queue) fn revoke_grant(&mut self) {
-        self.0.iter_mut().for_each(|parked| parked.grant = Amount::default());
+        if let Some(parked) = &mut self.0 {
+            parked.grant = Amount::default();
+        }
     }
 
     /// Whether all of this grant is left.
@@ -446,10 +450,11 @@ impl Parked {
 
     /// Returns how many leading messages of a resident range the grant lets die now.
     pub(in crate::queue) fn n_granted(&self, level: &Level, range: Range<u64>) -> u32 {
-        let parked = self.0.as_ref().filter(|_| !self.has_unsent_dead_letters());
-        parked
-            .zip(level.piece(range))
-            .map_or(0, |(parked, piece)| parked.n_granted(piece.block, piece.records()))
+        if self.has_unsent_dead_letters() {
+            return 0;
+        }
+        let Some((parked, piece)) = self.0.as_ref().zip(level.piece(range)) else { return 0 };
+        parked.n_granted(piece.block, piece.records())
     }
 }
 
@@ -507,9 +512,9 @@ impl Parked {
         if !parked.letters.postpone(position, pause_ms, now) {
             return;
         }
-        match due_key(messages, position).filter(|_| settings.delays_for.is_some()) {
-            Some(key) => _ = parked.due.insert(key),
-            None => parked.dead_letters_of(position.level()).put_back(position.index()),
+        match due_key(messages, position) {
+            Some(key) if settings.delays_for.is_some() => _ = parked.due.insert(key),
+            _ => parked.dead_letters_of(position.level()).put_back(position.index()),
         }
     }
 
@@ -535,7 +540,9 @@ impl Parked {
 
     /// Schedules a letter to be routed again.
     pub(in crate::queue) fn retry(&mut self, position: Seq, now: Timestamp) {
-        self.0.iter_mut().for_each(|parked| parked.letters.retry(position, now));
+        if let Some(parked) = &mut self.0 {
+            parked.letters.retry(position, now);
+        }
     }
 
     /// Returns the cause with which a target has dropped the letter, if any.

@@ -117,7 +117,9 @@ impl SessionStates {
 fn write_state(id: &str, state: Option<&[u8]>, out: &mut Vec<u8>) {
     write_bytes(id.as_bytes(), out);
     out.push(state.is_some().into());
-    state.into_iter().for_each(|state| write_bytes(state, out));
+    if let Some(state) = state {
+        write_bytes(state, out);
+    }
 }
 
 fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {

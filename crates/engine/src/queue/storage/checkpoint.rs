@@ -434,9 +434,10 @@ fn next_position(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Res
     let distance = reader.varint()?;
     let position = before.unwrap_or(0).checked_add(distance).filter(|at| *at < next);
     let rises = before.is_none() || distance > 0;
-    position
-        .filter(|_| rises)
-        .ok_or_else(|| reader.corrupt("position out of order or out of bounds"))
+    match position {
+        Some(position) if rises => Ok(position),
+        _ => Err(reader.corrupt("position out of order or out of bounds")),
+    }
 }
 
 fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<Entry, Corrupt> {

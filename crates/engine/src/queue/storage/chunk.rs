@@ -173,9 +173,11 @@ impl Slot {
         self.forget_done_arrivals();
         let kept = self.live_records();
         let first = Seq::new(priority, self.first);
-        let (data, bodies) = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
-            Some(location) => (ChunkBytes::InRecord(*location), Vec::new()),
-            None => {
+        let (data, bodies) = match self.logged_at.as_deref() {
+            Some(location) if self.is_fully_durable() => {
+                (ChunkBytes::InRecord(*location), Vec::new())
+            }
+            _ => {
                 let bodies: Vec<Bytes> = block.kept_bodies(&kept).cloned().collect();
                 (ChunkBytes::New(chunk_records(first, &block, &kept)), bodies)
             }
@@ -218,7 +220,8 @@ impl Slot {
     pub(in crate::queue) fn durable_parts(&self, parts: &mut Vec<Range<u64>>) -> u64 {
         let mut live = Vec::new();
         self.live_parts(&self.positions(), &mut live);
-        if let Some(chunk_ref) = self.chunk_ref.as_ref().filter(|_| self.kind == Durability::Mixed)
+        if let Some(chunk_ref) = self.chunk_ref.as_ref()
+            && self.kind == Durability::Mixed
         {
             for position in live.into_iter().flatten() {
                 if !chunk_ref.is_transient((position - self.first) as u32) {

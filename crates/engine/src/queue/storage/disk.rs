@@ -165,7 +165,9 @@ impl Disk {
     }
 
     pub(in crate::queue) fn clear_waiting(&mut self) {
-        self.0.iter_mut().for_each(|disk| disk.waiting.clear());
+        if let Some(disk) = &mut self.0 {
+            disk.waiting.clear();
+        }
     }
 
     /// Emits dead letters for the waiting messages that are in memory, because the queue is being

@@ -283,7 +283,10 @@ impl Level {
 
     /// Returns the first delayed position of `range`, and its due time.
     pub(in crate::queue) fn first_delayed(&self, range: &Range<u64>) -> Option<(u64, Timestamp)> {
-        self.marks.as_ref().filter(|_| !range.is_empty())?.delayed_in(range).next()
+        if range.is_empty() {
+            return None;
+        }
+        self.marks.as_ref()?.delayed_in(range).next()
     }
 
     /// Returns the first run of `range` that is ready, or that waits for its target if the queue
@@ -293,7 +296,7 @@ impl Level {
         range: Range<u64>,
         forwards: bool,
     ) -> Option<Range<u64>> {
-        let marks = self.marks.as_ref().filter(|_| forwards);
+        let marks = if forwards { self.marks.as_ref() } else { None };
         let parked = marks.and_then(|marks| marks.first_dead(DropReason::Rejected, range.clone()));
         let end = parked.as_ref().map_or(range.end, |parked| parked.start);
         self.first_ready(range.start..end).or(parked)

@@ -88,10 +88,11 @@ impl OpLog {
         }
     }
 
-    /// Whether ops are stored or replicated.
     /// Notes that a lookup waits until this op is durable.
     pub(in crate::queue) fn note_awaited(&mut self, op: OpIndex) {
-        self.0.iter_mut().for_each(|log| log.awaited = op);
+        if let Some(log) = &mut self.0 {
+            log.awaited = op;
+        }
     }
 
     #[inline]
@@ -99,6 +100,7 @@ impl OpLog {
         self.0.as_ref().is_some_and(|log| log.awaited > log.durable)
     }
 
+    /// Whether ops are stored or replicated.
     pub(in crate::queue) fn is_kept(&self) -> bool {
         self.0.is_some()
     }
@@ -123,7 +125,9 @@ impl OpLog {
     /// Notes an op that a follower is about to execute.
     pub(in crate::queue) fn follow(&mut self, index: OpIndex, op: &QueueOp) {
         self.skip(index);
-        self.0.iter_mut().for_each(|log| log.hide(index, op));
+        if let Some(log) = &mut self.0 {
+            log.hide(index, op);
+        }
     }
 
     /// Advances the op counter past `index`.
@@ -175,14 +179,18 @@ impl OpLog {
     }
 
     pub(in crate::queue) fn set_persistence(&mut self, persistence: Persistence) {
-        self.0.iter_mut().for_each(|log| log.persistence = persistence);
+        if let Some(log) = &mut self.0 {
+            log.persistence = persistence;
+        }
     }
 
     /// Makes all messages persistent, with effect from the next checkpoint.
     pub(in crate::queue) fn make_persistent(&mut self, messages: &mut Messages) {
         for level in messages.iter_mut() {
             let has_transient = level.make_persistent();
-            self.0.iter_mut().for_each(|log| log.has_unsaved |= has_transient);
+            if let Some(log) = &mut self.0 {
+                log.has_unsaved |= has_transient;
+            }
         }
     }
 
@@ -193,7 +201,9 @@ impl OpLog {
 
     /// Counts a batch with persistent messages.
     pub(in crate::queue) fn count_write(&mut self) {
-        self.0.iter_mut().for_each(|log| log.writes += 1);
+        if let Some(log) = &mut self.0 {
+            log.writes += 1;
+        }
     }
 
     pub(in crate::queue) fn n_writes(&self) -> u64 {
@@ -257,7 +267,9 @@ impl OpLog {
 impl OpLog {
     /// Sets when later messages become deliverable.
     pub(in crate::queue) fn set_visibility(&mut self, visibility: Visibility) {
-        self.0.iter_mut().for_each(|log| log.visibility = visibility);
+        if let Some(log) = &mut self.0 {
+            log.visibility = visibility;
+        }
     }
 
     /// Returns when new messages become deliverable.
@@ -278,8 +290,8 @@ impl OpLog {
 
     /// Holds delivery until all currently hidden messages are visible.
     pub(in crate::queue) fn wait_for_hidden(&mut self) {
-        let hidden = self.0.iter_mut().flat_map(|log| &mut log.hidden);
-        hidden.for_each(|hidden| hidden.blocks_delivery = true);
+        let Some(log) = &mut self.0 else { return };
+        log.hidden.iter_mut().for_each(|hidden| hidden.blocks_delivery = true);
     }
 
     /// Whether delivery is still held by [`Self::wait_for_hidden`].

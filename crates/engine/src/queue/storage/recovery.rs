@@ -168,9 +168,10 @@ impl Recovery {
         let entry = entry.map(|at| &recovered.entries[at]);
         let is_durable =
             meta.flags & ChunkMeta::TRANSIENT == 0 || entry.is_some() || keeps_transient;
-        let slot = chunk_slot(id, meta, entry).filter(|_| is_durable);
         let known = !has_checkpoint || recovered.next >= end;
-        if let Some(slot) = slot.filter(|_| known)
+        if is_durable
+            && known
+            && let Some(slot) = chunk_slot(id, meta, entry)
             && recovered.level.restore_chunk(slot)
         {
             recovered.covered.insert(first..end);

@@ -111,7 +111,7 @@ impl Listing<'_> {
         let Scope::Waiting { has_retries, forwards } = self.scope else {
             return (!range.is_empty()).then_some((range, None));
         };
-        let delayed = self.level.first_delayed(&range).filter(|_| has_retries);
+        let delayed = if has_retries { self.level.first_delayed(&range) } else { None };
         let end = delayed.map_or(range.end, |(at, _)| at);
         let ready = self.level.first_waiting(range.start..end, forwards);
         let delayed = delayed.map(|(at, until)| (at..at + 1, Some(until)));
@@ -225,7 +225,7 @@ impl Slice {
             let record = block.record((at - self.first.index()) as u32);
             let (earliest, latest) = self.arrived.clone().into_inner();
             let earliest = record.sections().arrival().unwrap_or(earliest);
-            let stamped = record.expires_at().filter(|_| self.from_stream);
+            let stamped = if self.from_stream { record.expires_at() } else { None };
             BrowsedMessage {
                 cursor: Cursor { era, seq: Seq::new(self.first.level(), at) },
                 record,

@@ -86,7 +86,9 @@ pub(super) fn due_chunks(
             if left == 0 {
                 return due;
             }
-            if let Some(bytes) = slot.due_bytes().filter(|_| filter(slot)) {
+            if let Some(bytes) = slot.due_bytes()
+                && filter(slot)
+            {
                 (*budget, left) = (budget.saturating_sub(bytes), left.saturating_sub(bytes));
                 due.push((at, slot.first()));
             }
@@ -110,8 +112,10 @@ impl Slot {
 
     /// Returns the size of the live records if they are stored only in commit records.
     fn unflushed_bytes(&self) -> u64 {
-        let is_logged = self.chunk_ref.is_none() && self.kind != Durability::Transient;
-        let Some(block) = self.block.as_ref().filter(|_| is_logged) else { return 0 };
+        if self.chunk_ref.is_some() || self.kind == Durability::Transient {
+            return 0;
+        }
+        let Some(block) = &self.block else { return 0 };
         if self.live == self.n {
             return block.total_bytes() as u64;
         }
@@ -120,8 +124,10 @@ impl Slot {
 
     /// Marks the chunk as due if it is idle and may be sparse, and then returns its garbage.
     fn survey(&mut self) -> u64 {
-        let is_stored = self.stored_gcn().is_some();
-        let Some(chunk_ref) = self.chunk_ref.as_mut().filter(|_| is_stored) else { return 0 };
+        if self.stored_gcn().is_none() {
+            return 0;
+        }
+        let Some(chunk_ref) = &mut self.chunk_ref else { return 0 };
         let is_fetched = chunk_ref.usage.stage == Stage::Fetched;
         let is_idle = chunk_ref.usage.survey(self.live);
         let garbage = if is_idle { self.measured_garbage() } else { 0 };

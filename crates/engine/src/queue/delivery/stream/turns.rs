@@ -17,7 +17,8 @@ use crate::time::Timestamp;
 impl StreamDelivery {
     pub(in crate::queue) fn await_group_members(&mut self) {
         self.groups.awaits_members = true;
-        for consumer in self.consumers.iter_mut().flat_map(|all| all.all_mut()) {
+        let Some(consumers) = &mut self.consumers else { return };
+        for consumer in consumers.all_mut() {
             consumer.reader.is_held |= self.groups.standing(consumer.spec.id).is_some();
         }
     }

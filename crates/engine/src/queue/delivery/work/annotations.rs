@@ -31,7 +31,9 @@ pub(in crate::queue) fn apply(
         return None;
     }
     // The settlement of a delayed or held message is ignored, and would leave its delay behind.
-    if let Some(delay) = annotation.delay_ms.filter(|_| !level.has_parked(&(index..index + 1))) {
+    if let Some(delay) = annotation.delay_ms
+        && !level.has_parked(&(index..index + 1))
+    {
         level
             .marks
             .get_or_insert_default()
@@ -74,8 +76,9 @@ pub(in crate::queue) fn amend(
     if let Some(merged) = &merged {
         memory = memory + headers_memory(merged) - before.map_or(0, headers_memory);
     }
-    let reason = amendment.annotation.reason.as_ref().filter(|_| settings.dead_letter.is_some());
-    if let Some(reason) = reason {
+    if settings.dead_letter.is_some()
+        && let Some(reason) = &amendment.annotation.reason
+    {
         let before = own.and_then(|own| own.reason(index));
         memory = memory + reason_memory(reason) - before.map_or(0, reason_memory);
     }

@@ -127,7 +127,10 @@ pub(in crate::queue) fn next_assigned(
     counts: bool,
     left: &mut Budget,
 ) -> Option<(Delivery, Amount)> {
-    let next = consumer.assigned.front().filter(|_| !left.is_spent())?;
+    if left.is_spent() {
+        return None;
+    }
+    let next = consumer.assigned.front()?;
     let level = messages.level(next.first.level())?;
     let (piece, counts) = (level.piece(positions(*next))?, || counts || consumer.grant().is_some());
     let (delivery, amount) = take::leading(level, piece, left, consumer.spec.id, counts);

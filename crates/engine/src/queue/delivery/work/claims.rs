@@ -53,7 +53,9 @@ impl Claims {
 
     /// Ends the claims of the holders that `is_over` selects. Their reservations stay.
     pub(in crate::queue) fn end(&mut self, is_over: impl Fn(Holder) -> bool) {
-        self.0.iter_mut().for_each(|sets| sets.by_holder.retain(|holder, _| !is_over(*holder)));
+        if let Some(sets) = &mut self.0 {
+            sets.by_holder.retain(|holder, _| !is_over(*holder));
+        }
     }
 
     /// Forgets all claims. The reservations stay.
@@ -123,7 +125,9 @@ impl Claims {
 
     /// Forgets the reservations, because every outstanding message has become ready.
     pub(in crate::queue) fn forget_reserved(&mut self) {
-        self.0.iter_mut().for_each(|sets| sets.reserved = RangeSet::new());
+        if let Some(sets) = &mut self.0 {
+            sets.reserved = RangeSet::new();
+        }
     }
 
     /// Returns `ranges` without the reserved messages.

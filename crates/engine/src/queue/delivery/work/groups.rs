@@ -119,7 +119,10 @@ impl LookAhead {
         loop {
             let best = self.index.first_deliverable().map(|ranks| run_of(levels, &ranks));
             let higher = &levels[..best.as_ref().map_or(levels.len(), |(at, _)| *at)];
-            let Some((at, ready)) = self.unscanned(higher).filter(|_| !self.index.is_full()) else {
+            if self.index.is_full() {
+                return best;
+            }
+            let Some((at, ready)) = self.unscanned(higher) else {
                 return best;
             };
             let level = &levels[at];
@@ -381,7 +384,7 @@ impl Groups {
         log: &OpLog,
     ) {
         let Some(kind) = self.0.as_deref_mut() else { return };
-        let until = log.last().filter(|_| on_disk != DiskFootprint::None);
+        let until = if on_disk == DiskFootprint::None { None } else { log.last() };
         let groups = match kind {
             Kind::Header(groups) => groups,
             Kind::Sessions(sessions) => return sessions.remove(range, until),
@@ -401,7 +404,9 @@ impl Groups {
         if let Some(Grouping { last_removal, look_ahead: Some(it), .. }) = self.grouping_mut() {
             it.barrier = *last_removal;
         }
-        self.sessions_mut().into_iter().for_each(Sessions::hold_until_durable);
+        if let Some(sessions) = self.sessions_mut() {
+            sessions.hold_until_durable();
+        }
     }
 
     /// Frees the groups that waited for the ops up to `upto`. Returns whether there is a
@@ -413,8 +418,11 @@ impl Groups {
 
     /// Discards the look-ahead, which the next delivery builds again.
     pub(in crate::queue) fn forget_look_ahead(&mut self) {
-        self.grouping_mut().into_iter().for_each(|grouping| grouping.look_ahead = None);
-        self.sessions_mut().into_iter().for_each(Sessions::forget_messages);
+        match self.0.as_deref_mut() {
+            Some(Kind::Header(grouping)) => grouping.look_ahead = None,
+            Some(Kind::Sessions(sessions)) => sessions.forget_messages(),
+            None => {}
+        }
     }
 
     /// Forgets the look-ahead and the ops that it waits for, because the queue starts a new log.

@@ -141,7 +141,10 @@ impl<'a> LengthLimits<'a> {
     /// limit does not count, because another queue may use it.
     fn claimed_hidden(&self) -> Amount {
         let hidden = self.ops.n_hidden().min(self.ready.n);
-        let Some(takers) = self.takers.filter(|_| hidden > 0) else { return Amount::default() };
+        if hidden == 0 {
+            return Amount::default();
+        }
+        let Some(takers) = self.takers else { return Amount::default() };
         let each = self.ready.bytes.div_ceil(self.ready.n).max(1);
         let is_sure = |it: &&Consumer| {
             it.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0)

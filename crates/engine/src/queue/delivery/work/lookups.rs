@@ -91,7 +91,9 @@ impl Lookups {
     }
 
     pub(in crate::queue) fn end_term(&mut self) {
-        self.0.iter_mut().for_each(|inner| inner.term = Term::default());
+        if let Some(inner) = &mut self.0 {
+            inner.term = Term::default();
+        }
     }
 
     /// Whether a delivery waits for an op to be durable.
@@ -137,7 +139,9 @@ impl Term {
             };
             let first = Seq::new(level.priority, piece.start);
             ops.extend(schedules::delays(first, piece.block, piece.records(), now));
-            self.unchecked.iter_mut().for_each(|rest| rest.start = piece.positions().end);
+            if let Some(rest) = &mut self.unchecked {
+                rest.start = piece.positions().end;
+            }
         }
         self.unchecked = None;
         ops

@@ -79,7 +79,7 @@ pub(in crate::queue) fn read(
     now: Timestamp,
 ) -> FoundMessage {
     let state = lookups::state(level, piece.start, now);
-    let lock = locks.lock(piece.start).filter(|_| state == State::Deferred);
+    let lock = if state == State::Deferred { locks.lock(piece.start) } else { None };
     let locked_until = lock.and_then(|lock| lock.held_until(now));
     FoundMessage::new(&take::single(level, piece, true).0, state, locked_until)
 }

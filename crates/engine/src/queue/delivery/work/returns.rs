@@ -45,7 +45,7 @@ impl ReturnRules {
     /// Returns the rules for a delivery that has `failed`, or that was only requeued.
     pub(in crate::queue) fn new(queue: QueueId, settings: &QueueSettings, failed: bool) -> Self {
         let counts = settings.counts_deliveries;
-        let limit = settings.delivery_limit.filter(|_| counts && failed);
+        let limit = if counts && failed { settings.delivery_limit } else { None };
         let retry = settings.delayed_retry.as_deref().copied();
         Self { queue, limit, retry: retry.filter(|retry| counts && retry.applies_to(failed)) }
     }

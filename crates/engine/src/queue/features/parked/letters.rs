@@ -194,7 +194,10 @@ impl Letters {
     /// Returns the room for new letters, if any. The last letter may exceed the bytes.
     pub(super) fn room(&self) -> Option<Amount> {
         let n_free = LETTERS_HELD_MAX.saturating_sub(self.by_position.len() as u64);
-        let room = self.window_room().filter(|_| n_free > 0 && !self.is_step_full())?;
+        if n_free == 0 || self.is_step_full() {
+            return None;
+        }
+        let room = self.window_room()?;
         Some(Amount { n: room.n.min(n_free), ..room })
     }
 
@@ -390,7 +393,9 @@ impl Letters {
         let Some(&(rank, _)) = lane.sent.get(&position) else { return false };
         lane.n_routing -= 1;
         let is_next = !lane.is_paused && lane.held.keys().next().is_none_or(|held| *held > rank);
-        if let Some(target) = target.filter(|_| is_next) {
+        if let Some(target) = target
+            && is_next
+        {
             lane.is_proxied = target.is_proxied;
             return true;
         }

@@ -33,7 +33,7 @@ impl<'a> Extent<'a> {
             first,
             last_batch: self.last_batch(),
             end,
-            first_at: self.arrival(first).filter(|_| has_messages),
+            first_at: if has_messages { self.arrival(first) } else { None },
             last_at: has_messages.then(|| self.segments.last_at()),
         }
     }
@@ -57,7 +57,7 @@ impl<'a> Extent<'a> {
         now: Timestamp,
     ) -> OffsetLag {
         let next = offset.next().clamp(self.first, self.end);
-        let oldest = self.arrival(next).filter(|_| next < self.end);
+        let oldest = if next < self.end { self.arrival(next) } else { None };
         OffsetLag {
             reference: reference.clone(),
             offset: offset.0,

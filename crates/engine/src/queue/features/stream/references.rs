@@ -392,7 +392,9 @@ fn read_reference(reader: &mut Reader<'_>) -> Result<Reference, Corrupt> {
 
 fn write_optional(number: Option<u64>, out: &mut Vec<u8>) {
     out.push(number.is_some().into());
-    number.into_iter().for_each(|number| put_varint(out, number));
+    if let Some(number) = number {
+        put_varint(out, number);
+    }
 }
 
 fn read_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Corrupt> {

@@ -324,8 +324,8 @@ impl Level {
         let at = self.slot_index(first)?;
         let slot = &mut self.slots[at];
         let stored = slot.stored_gcn().is_some();
-        let chunk_ref = slot.chunk_ref.as_mut().filter(|_| slot.block.is_some())?;
-        if chunk_ref.is_damaged {
+        let chunk_ref = slot.chunk_ref.as_mut()?;
+        if slot.block.is_none() || chunk_ref.is_damaged {
             return None;
         }
         if !stored {

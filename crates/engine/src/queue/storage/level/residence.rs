@@ -25,7 +25,8 @@ impl Level {
                 }
             }
             let mut rest = slot.positions();
-            while let Some(ready) = self.first_ready(rest.clone()).filter(|_| slot.block.is_some())
+            while slot.block.is_some()
+                && let Some(ready) = self.first_ready(rest.clone())
             {
                 sum.ready_resident += ready.end - ready.start;
                 rest.start = ready.end;

@@ -189,9 +189,9 @@ impl GroupIndex {
             return self.stop_waiting(rank, message);
         }
         let was_outstanding = self.deliverable.remove(rank..rank + 1) == 0;
-        match until.filter(|_| was_outstanding) {
-            Some(op) => self.settling.push_back((op, message.group)),
-            None => self.deactivate(message.group),
+        match until {
+            Some(op) if was_outstanding => self.settling.push_back((op, message.group)),
+            _ => self.deactivate(message.group),
         }
     }
 

@@ -135,7 +135,8 @@ impl Sessions {
                 self.named.push((consumer, id));
             }
         }
-        while let Some(id) = self.index.first_free().filter(|_| may_grant).cloned()
+        while may_grant
+            && let Some(id) = self.index.first_free().cloned()
             && let Some(at) = self.unnamed.iter().position(|it| is_present(consumers, *it))
             && let Some(consumer) = self.unnamed.remove(at)
         {

@@ -238,9 +238,13 @@ impl SessionIndex {
         };
         change(session);
         let first_ready = session.ready.first().map(|ranks| ranks.start);
-        self.woken.extend(session.owner.filter(|_| first_ready.is_some()));
+        if first_ready.is_some()
+            && let Some(owner) = session.owner
+        {
+            self.woken.insert(owner);
+        }
         let is_free = session.owner.is_none() && session.unsettled.is_empty();
-        let free_at = first_ready.filter(|_| is_free);
+        let free_at = if is_free { first_ready } else { None };
         if free_at != session.free_at {
             if let Some(before) = std::mem::replace(&mut session.free_at, free_at) {
                 self.free.remove(&before);
