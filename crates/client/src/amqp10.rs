@@ -195,7 +195,8 @@ impl Session {
         options: &LinkOptions<'_>,
         out: &mut BytesMut,
     ) -> Result<LinkIndex, Error> {
-        let (index, start) = (self.links.len(), out.len());
+        let index = self.links.len();
+        let start = out.len();
         options.attach(index as u32, self.message_bytes_max).put(out, CHANNEL);
         if out.len() - start > self.sent_frame_bytes_max as usize {
             out.truncate(start);
@@ -227,14 +228,16 @@ impl Session {
     #[inline]
     pub fn send_frame(&mut self, link: LinkIndex, parts: &[&[u8]], out: &mut BytesMut) -> bool {
         assert!(self.can_send(link), "the caller waits for credit");
-        let (handle, link) = (link as u32, &mut self.links[link]);
+        let handle = link as u32;
+        let link = &mut self.links[link];
         let offset = link.sent_bytes.unwrap_or_else(|| {
             link.count_delivery();
             self.n_sent += 1;
             0
         });
         let id = (self.n_sent - 1) as u32;
-        let (tag, settled) = (&id.to_be_bytes(), link.is_presettled);
+        let tag = &id.to_be_bytes();
+        let settled = link.is_presettled;
         let delivery = Delivery { channel: CHANNEL, handle, id, tag, message_format: 0, settled };
         link.sent_bytes = delivery.put_frame(out, parts, offset, self.sent_frame_bytes_max);
         self.windows.count_sent(out);
@@ -284,7 +287,9 @@ impl Session {
         let Some((id, tag)) = self.last_received else { return };
         assert!(tags.end <= tag + 1, "only received messages are settled");
         let [first, last] = [tags.start, tags.end - 1].map(|it| id.wrapping_sub((tag - it) as u32));
-        let (role, last, state) = (Role::Receiver, Some(last), Some(state));
+        let role = Role::Receiver;
+        let last = Some(last);
+        let state = Some(state);
         Disposition { role, first, last, settled: true, state, batchable: false }.put(out, CHANNEL);
     }
 
@@ -432,7 +437,8 @@ impl Session {
         }
         let next = self.n_sent + 1;
         let sequence = |id| next.saturating_add_signed(distance(self.n_sent as u32, id).into());
-        let (first, last) = (sequence(of.first), sequence(of.last.unwrap_or(of.first)));
+        let first = sequence(of.first);
+        let last = sequence(of.last.unwrap_or(of.first));
         let sequences = first.max(1)..next.min(last + 1);
         (!sequences.is_empty()).then_some(Event::Outcome { sequences, state })
     }

@@ -152,7 +152,8 @@ impl<S: Read + Write> Client<S> {
 
     /// Passes frames to the handshake until its current step is complete.
     fn await_step(&mut self, handshake: &mut Handshake<'_>) -> Result<Option<Agreed>, ClientError> {
-        let (step, deadline) = (handshake.step(), Instant::now() + RESPONSE_TIMEOUT);
+        let step = handshake.step();
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let request = match step {
             Step::Start => "the protocol header",
             Step::Tune => "connection.start-ok",

@@ -229,7 +229,8 @@ fn builder(tls: ClientConfig, options: &HttpOptions, has_login: bool) -> reqwest
 
 impl Redirects {
     fn decide(self, attempt: Attempt<'_>, has_login: bool) -> Action {
-        let (to, chain) = (attempt.url(), attempt.previous());
+        let to = attempt.url();
+        let chain = attempt.previous();
         let keeps_request = matches!(attempt.status().as_u16(), 307 | 308)
             && chain.iter().all(|from| from.host() == to.host());
         // reqwest removes `Authorization` only from a hop that changes the server, and restores it

@@ -337,7 +337,8 @@ impl Transport {
             self.addresses.current(node).ok_or(CallError::NoWay(node))?
         };
         let check_peer = self.peer_check(node);
-        let (identity, hello) = (&self.identity, self.hello());
+        let identity = &self.identity;
+        let hello = self.hello();
         let connection =
             handshake::connect(identity, hello, ConnectionKind::Streams, &address, check_peer)
                 .await;

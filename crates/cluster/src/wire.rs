@@ -232,7 +232,8 @@ impl Frame {
     /// Checks that a connection of `version` can carry the frame.
     fn fits(&self, version: u16) -> Result<(), WireError> {
         if version < VERSION_MAX && version < self.min_version() {
-            let (kind, needs) = (self.kind(), self.min_version());
+            let kind = self.kind();
+            let needs = self.min_version();
             return Err(WireError::NeedsVersion { kind, needs, version });
         }
         Ok(())

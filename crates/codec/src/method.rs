@@ -195,7 +195,8 @@ fn decode_publish(arguments: &[u8]) -> Result<Publish<'_>, DecodeError> {
         [] => return Err(DecodeError::Truncated),
         _ => return Err(DecodeError::TrailingBytes),
     };
-    let (mandatory, immediate) = (bits & 1 != 0, bits & 2 != 0);
+    let mandatory = bits & 1 != 0;
+    let immediate = bits & 2 != 0;
     Ok(Publish { exchange, routing_key, address, mandatory, immediate })
 }
 

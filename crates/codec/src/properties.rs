@@ -243,7 +243,9 @@ pub(crate) fn skip(cursor: &mut Cursor<'_>, property: u16) -> Result<(), DecodeE
 /// Implements [`Properties::summary`] when at least one flag is set.
 fn summarise(flags: u16, values: &[u8]) -> Result<Summary<'_>, DecodeError> {
     let mut cursor = Cursor(values);
-    let (mut headers, mut delivery_mode, mut priority) = (None, 0, 0);
+    let mut headers = None;
+    let mut delivery_mode = 0;
+    let mut priority = 0;
     let has = |property: u16| flags & property != 0;
     if has(flag::CONTENT_TYPE) {
         cursor.short()?;

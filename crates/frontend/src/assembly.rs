@@ -26,7 +26,8 @@ pub fn append(buffer: &mut Vec<u8>, piece: &[u8], expected_len: usize) {
 #[must_use]
 pub fn share(body: &[u8], assembled: Option<&Bytes>) -> Bytes {
     let holds_body = |buffer: &&Bytes| {
-        let (outer, inner) = (buffer.as_ptr_range(), body.as_ptr_range());
+        let outer = buffer.as_ptr_range();
+        let inner = body.as_ptr_range();
         let is_inside = outer.start <= inner.start && inner.end <= outer.end;
         is_inside && buffer.len() - body.len() <= body.len() / OVERHEAD_DIVISOR
     };

@@ -252,7 +252,11 @@ impl Scratch {
     /// Creates empty buffers. `random` seeds the exchanges that route at random.
     pub(crate) fn new(random: [u8; 16]) -> Self {
         let seed = random.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let (properties, headers, address) = (Vec::new(), Vec::new(), Vec::new());
-        Self { routed: Routed::new(seed), properties, headers, address }
+        Self {
+            routed: Routed::new(seed),
+            properties: Vec::new(),
+            headers: Vec::new(),
+            address: Vec::new(),
+        }
     }
 }

@@ -156,7 +156,8 @@ impl Declarer {
         checks: &Checks<'_>,
         refused: &mut Option<(QueueDeclare, BrokerError)>,
     ) -> Result<Step, ErrorReply> {
-        let (vhost, user) = (checks.client.vhost.clone(), checks.client.user_name.clone());
+        let vhost = checks.client.vhost.clone();
+        let user = checks.client.user_name.clone();
         Ok(match request {
             TopologyRequest::DeclareQueue { name, durable, exclusive, auto_delete, arguments } => {
                 let generated = if name.is_empty() { self.generated_name.as_deref() } else { None };
@@ -292,7 +293,8 @@ impl Declarer {
                 Destination::Queue(queue)
             }
         };
-        let (source, key) = (stripped(&source), key.as_bytes().into());
+        let source = stripped(&source);
+        let key = key.as_bytes().into();
         Ok(BindingSpec { vhost, source, destination, key, arguments })
     }
 }

@@ -63,7 +63,9 @@ impl ClientState {
     }
 
     fn tap<'a>(&'a self, channel: u16, event: TapEvent<'a>, record: Record<'a>) -> Tap<'a> {
-        let (vhost, user, peer) = (&*self.vhost, &*self.user_name, &*self.peer.address);
+        let vhost = &*self.vhost;
+        let user = &*self.user_name;
+        let peer = &*self.peer.address;
         Tap { vhost, user, peer, channel, event, record }
     }
 }

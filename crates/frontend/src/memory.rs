@@ -354,7 +354,8 @@ impl Charge {
         if let Some(account) = &self.account {
             account.resize(before, bytes);
         }
-        let (total, own) = (&self.budget.total, &self.budget.by_use[self.purpose as usize]);
+        let total = &self.budget.total;
+        let own = &self.budget.by_use[self.purpose as usize];
         if bytes > before {
             own.fetch_add(bytes - before, Ordering::Relaxed);
             total.fetch_add(bytes - before, Ordering::SeqCst);

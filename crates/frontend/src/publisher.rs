@@ -279,10 +279,12 @@ impl Publisher {
             return 0;
         }
         let limit = client.budget.run_length(targets.len());
-        let (mut n, mut bytes) = (0, 0);
+        let mut n = 0;
+        let mut bytes = 0;
         let mut sizes = [0; SIZE_CLASSES];
         // The bodies of a run usually have the same size, so the size class is cached.
-        let (mut last_size, mut class) = (usize::MAX, 0);
+        let mut last_size = usize::MAX;
+        let mut class = 0;
         while n < limit
             && let Some(PlainMessage { properties, persistent, priority, body }) = next()
         {
@@ -348,7 +350,8 @@ impl Publisher {
         } else {
             Body::Inline(put.body)
         };
-        let (address, properties) = (put.address, put.properties);
+        let address = put.address;
+        let properties = put.properties;
         let message = Message { address, mandatory: false, properties, body };
         context.count_publish(&message);
         let record = checked.record(&message);
@@ -404,7 +407,8 @@ impl Publisher {
         if is_unroutable && mandatory {
             context.hooks.return_message(message.address, record);
         } else if is_unroutable {
-            let ((exchange, _), cause) = (message.names(), screening.drop_cause());
+            let (exchange, _) = message.names();
+            let cause = screening.drop_cause();
             context.broker.report(Report::Dropped {
                 vhost: &context.client.vhost,
                 exchange,

@@ -143,8 +143,13 @@ impl Subscriber {
     pub fn set_shared_prefetch<B: Broker>(&mut self, count: u16, cx: &mut SubscribeContext<'_, B>) {
         let Some(credit) = self.prefetch.set_shared(count) else { return };
         for consumer in self.by_tag.values().filter_map(|id| cx.consumers.get(*id)) {
-            let (queue, consumer, credit) = (consumer.queue, consumer.id, credit.clone());
-            cx.client.call(self.key, Call::ShareCredit { queue, consumer, credit }, cx.broker);
+            let queue = consumer.queue;
+            let consumer = consumer.id;
+            cx.client.call(
+                self.key,
+                Call::ShareCredit { queue, consumer, credit: credit.clone() },
+                cx.broker,
+            );
         }
     }
 
@@ -351,7 +356,8 @@ impl Subscriber {
         if let Some(memberships) = &mut cx.consumers.memberships {
             memberships.keep_alive(cx.broker, cx.now);
         }
-        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let prefetch = &mut self.prefetch;
+        let by_tag = &self.by_tag;
         self.outstanding.settle(tags, how, cx, |queue, all| prefetch.free(queue, by_tag, all))
     }
 
@@ -384,7 +390,8 @@ impl Subscriber {
 
     /// Applies the settlements and annotations since the last commit or rollback.
     pub fn commit<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
-        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let prefetch = &mut self.prefetch;
+        let by_tag = &self.by_tag;
         self.outstanding.commit(cx, |queue, all| prefetch.free(queue, by_tag, all));
     }
 
@@ -439,7 +446,8 @@ impl Subscriber {
                 notify(&tag);
             }
         }
-        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let prefetch = &mut self.prefetch;
+        let by_tag = &self.by_tag;
         self.outstanding.time_out(&late, cx, |queue, all| prefetch.free(queue, by_tag, all));
         Ok(())
     }
@@ -478,7 +486,8 @@ impl Subscriber {
         input: Input,
         cx: &mut SubscribeContext<'_, B>,
     ) {
-        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let prefetch = &mut self.prefetch;
+        let by_tag = &self.by_tag;
         self.outstanding.expire(input, cx, |queue, all| prefetch.free(queue, by_tag, all));
     }
 
@@ -582,7 +591,8 @@ impl Subscriber {
     pub fn holders<B>(&self, survey: Survey, cx: &SubscribeContext<'_, B>) -> Vec<HolderView> {
         let running = self.by_tag.values().filter_map(|id| cx.consumers.get(*id));
         let found = self.outstanding.survey(survey, running.map(|it| (it.queue, Some(it.id))), cx);
-        let (connection, channel) = (self.key.connection, self.key.number);
+        let connection = self.key.connection;
+        let channel = self.key.number;
         let complete = |((queue, consumer), view): (activity::Source, HolderView)| {
             let running = consumer.and_then(|id| cx.consumers.get(id));
             HolderView {
@@ -610,7 +620,8 @@ impl Subscriber {
         if holder.channel != self.key.number {
             return 0;
         }
-        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let prefetch = &mut self.prefetch;
+        let by_tag = &self.by_tag;
         let source = (queue, holder.consumer);
         self.outstanding.release(source, cx, |queue, all| prefetch.free(queue, by_tag, all))
     }

@@ -201,7 +201,8 @@ impl<V: RunValue> TagRuns<V> {
         let mut next = first;
         while next <= last {
             let Some(run) = self.at_or_above(next) else { return };
-            let (from, to) = (run.first.max(next), run.last().min(last));
+            let from = run.first.max(next);
+            let to = run.last().min(last);
             if from > to {
                 return;
             }

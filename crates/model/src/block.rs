@@ -458,7 +458,8 @@ impl Block {
         let to = other.start_of(range.end);
         let bytes_base = self.bytes.len() as u32;
         let bodies_base = self.index.last().map_or(0, |last| last.bodies);
-        let (skip_bytes, skip_bodies) = (from as u32, other.bodies_before(range.start));
+        let skip_bytes = from as u32;
+        let skip_bodies = other.bodies_before(range.start);
         self.make_room(to - from);
         self.bytes.extend_from_slice(&other.bytes[from..to]);
         let entries = &other.index[range.start as usize..range.end as usize];
@@ -536,8 +537,8 @@ impl Block {
             let has_own =
                 other.is_hole(at) || record.sections().get(SectionKind::ARRIVAL).is_some();
             let added = if has_own { &[] } else { section };
-            let (total, (front, back)) =
-                (bytes.len() + added.len(), bytes.split_at(record.sections_offset()));
+            let total = bytes.len() + added.len();
+            let (front, back) = bytes.split_at(record.sections_offset());
             self.make_room(total);
             self.bytes.extend_from_slice(&(total as u32).to_le_bytes());
             self.bytes.extend_from_slice(&front[4..]);
@@ -584,8 +585,10 @@ impl Block {
                     return None;
                 }
             }
-            let (expires, persistent) = (record.expires_at().is_some(), record.persistent());
-            let (priority, counted) = (record.priority(), record.counted_len());
+            let expires = record.expires_at().is_some();
+            let persistent = record.persistent();
+            let priority = record.priority();
+            let counted = record.counted_len();
             block.may_have_send_ids |= record.has_send_id();
             block.note_priority(priority);
             block.expiring += u32::from(expires);

@@ -131,8 +131,11 @@ pub fn is_reserved(name: &str) -> bool {
 /// [`BrokerError::ReservedName`] and [`BrokerError::NameTooLong`].
 pub fn check(kind: ResourceKind, vhost: &Arc<str>, name: &str) -> Result<(), BrokerError> {
     if is_reserved(name) {
-        let (vhost, name) = (vhost.clone(), name.into());
-        return Err(BrokerError::ReservedName(ResourceName { kind, vhost, name }));
+        return Err(BrokerError::ReservedName(ResourceName {
+            kind,
+            vhost: vhost.clone(),
+            name: name.into(),
+        }));
     }
     check_length(kind, name)
 }

@@ -115,7 +115,8 @@ impl QueueMeta {
     }
 
     fn sources(&self) -> merge::Sources<'_> {
-        let (policy, operator) = (self.policy.as_deref(), self.operator_policy.as_deref());
+        let policy = self.policy.as_deref();
+        let operator = self.operator_policy.as_deref();
         let policies = merge::Policies { policy, operator };
         merge::Sources { kind: self.kind, arguments: &self.arguments, policies }
     }
@@ -173,7 +174,8 @@ impl QueueMeta {
             return Err(BrokerError::SystemExchange(self.resource()));
         }
         let refused = |flag: &str| {
-            let (queue, kind) = (self.resource(), self.kind);
+            let queue = self.resource();
+            let kind = self.kind;
             Err(BrokerError::DeleteFlag { queue, flag: flag.into(), kind })
         };
         match self.kind {

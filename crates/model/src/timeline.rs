@@ -133,7 +133,9 @@ impl Note {
     }
 
     fn kind(&self) -> Kind {
-        let (node, vhost, user) = (self.node.clone(), self.vhost.clone(), self.user.clone());
+        let node = self.node.clone();
+        let vhost = self.vhost.clone();
+        let user = self.user.clone();
         Kind { minute: self.at.0 / TALLY_MS, event: self.event, node, vhost, user }
     }
 }
@@ -167,7 +169,8 @@ impl Inbox {
     /// Adds a note, or tallies it if it is part of a burst.
     pub fn note(&self, note: Note) {
         let mut waiting = self.lock();
-        let (kind, is_full) = (note.kind(), waiting.is_full());
+        let kind = note.kind();
+        let is_full = waiting.is_full();
         if waiting.bursts.get(&kind).is_some_and(|n| *n >= BURST_MAX) {
             waiting.tally(Note { detail: "further events in the same minute".into(), ..note });
         } else if is_full {
@@ -226,7 +229,8 @@ impl Waiting {
     }
 
     fn tally(&mut self, note: Note) {
-        let (key, is_full) = ((note.kind(), note.detail.clone()), self.is_full());
+        let key = (note.kind(), note.detail.clone());
+        let is_full = self.is_full();
         if let Some((tally, is_changed)) = self.tallies.get_mut(&key) {
             tally.absorb(note);
             *is_changed = true;

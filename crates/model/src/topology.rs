@@ -85,8 +85,8 @@ pub struct TopologyConfig {
 
 impl Default for TopologyConfig {
     fn default() -> Self {
-        let (limits, loopback_users) = (TopologyLimits::default(), vec!["guest".into()]);
-        Self { limits, loopback_users, boot: 0 }
+        let loopback_users = vec!["guest".into()];
+        Self { limits: TopologyLimits::default(), loopback_users, boot: 0 }
     }
 }
 

@@ -22,7 +22,10 @@ impl TraceContext {
     fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = str::from_utf8(text).ok()?.split('-');
         let mut number = |digits| hex(parts.next()?, digits);
-        let (version, trace, parent, flags) = (number(2)?, number(32)?, number(16)?, number(2)?);
+        let version = number(2)?;
+        let trace = number(32)?;
+        let parent = number(16)?;
+        let flags = number(2)?;
         // Later versions may append fields after the flags.
         let known = version != 0xff && (version > 0 || parts.next().is_none());
         let sampled = flags & 1 == 1;

@@ -183,7 +183,8 @@ impl Alarms {
         change(&mut raised);
         for (node, reason) in raised.applying() {
             if ended.extract_if(.., |before| *before == node).count() == 0 {
-                let (node, reason) = (&*self.peer_name(node), &**reason);
+                let node = &*self.peer_name(node);
+                let reason = &**reason;
                 tracing::warn!(node, reason, "the alarm of a peer blocks publishers");
             }
         }

@@ -124,7 +124,8 @@ impl Logins {
         now: Timestamp,
     ) -> LoginResult {
         self.check_limit(attempt, key, now)?;
-        let (login, counts) = (attempt.login, self.counts(attempt));
+        let login = attempt.login;
+        let counts = self.counts(attempt);
         *(if result.is_ok() { &mut counts.succeeded } else { &mut counts.failed }) += 1;
         if let (Err(LoginError::Refused(_)), Some(max)) = (&result, self.failures_max)
             && !login.loopback
@@ -178,8 +179,11 @@ impl Authenticator {
             Credentials::Password(password) => Some(password.to_vec()),
             Credentials::Certificate => None,
         };
-        let (user, address) = (login.user.to_owned(), login.address.to_owned());
-        let (this, protocol, loopback) = (Arc::clone(self), login.protocol, login.loopback);
+        let user = login.user.to_owned();
+        let address = login.address.to_owned();
+        let this = Arc::clone(self);
+        let protocol = login.protocol;
+        let loopback = login.loopback;
         Box::pin(async move {
             let proof = password.as_deref().map_or(Credentials::Certificate, Credentials::Password);
             let login = LoginRequest { protocol, user: &user, proof, address: &address, loopback };
@@ -306,7 +310,8 @@ impl Authenticator {
         attempt: Attempt<'_>,
         now: Timestamp,
     ) -> LoginResult {
-        let (login, key) = (attempt.login, self.check_limit(attempt, now)?);
+        let login = attempt.login;
+        let key = self.check_limit(attempt, now)?;
         let result = backends.log_in_client(login, attempt.client, self).await.and_then(|user| {
             let peer = PeerAddress { loopback: login.loopback };
             self.state.topology().read().check_loopback(&user, peer)?;

@@ -41,7 +41,8 @@ pub(crate) struct Deduplicator {
 
 impl Deduplicator {
     pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        let (sharing, stored) = (KeySharing::new(state), StoredKeys::new(state));
+        let sharing = KeySharing::new(state);
+        let stored = StoredKeys::new(state);
         Arc::new(Self { state: Arc::clone(state), sharing, stored, tracker: Mutex::default() })
     }
 

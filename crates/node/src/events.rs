@@ -126,7 +126,8 @@ impl Events {
         by: Option<&str>,
         turn: &mut Turn<'_>,
     ) {
-        let (connection, queue) = (spec.channel.connection, &meta.name);
+        let connection = spec.channel.connection;
+        let queue = &meta.name;
         let node = &self.name_or_own(Some(node_of_id(connection.0)));
         let consumer = ConsumerInfo { node, vhost: &meta.vhost, queue, spec };
         if let Some(event) = consumer.queue_deleted(&meta.settings, by) {

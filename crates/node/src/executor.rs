@@ -375,7 +375,8 @@ impl QueueExecutor {
             let Some(driver) = guard.as_mut().filter(|driver| driver.is_live()) else {
                 return (false, false);
             };
-            let (was_leader, mut effects) = (queue.is_leader(), replication::Effects::default());
+            let was_leader = queue.is_leader();
+            let mut effects = replication::Effects::default();
             work(driver, now, &mut effects);
             self.replica_log.apply_replica_effects(cell, driver, queue, effects, now, fx);
             (std::mem::take(&mut driver.delivery_changed), queue.is_leader() && !was_leader)

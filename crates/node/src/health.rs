@@ -81,7 +81,8 @@ impl Health {
     pub fn report(&self, now: Timestamp) -> HealthReport {
         {
             let mut pending = self.pending_group.lock();
-            let (before, oldest) = (*pending, self.state.disk().oldest_pending());
+            let before = *pending;
+            let oldest = self.state.disk().oldest_pending();
             *pending =
                 oldest.map(|group| before.filter(|it| it.0 == group).unwrap_or((group, now)));
         }

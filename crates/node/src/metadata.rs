@@ -334,7 +334,8 @@ impl MetadataApplier {
             self.transient.change_transients(now, |update| update.committed(command, from, None));
             return outcome;
         }
-        let (mut auto_deleted, mut converted) = (None, Vec::new());
+        let mut auto_deleted = None;
+        let mut converted = Vec::new();
         let outcome = self.change(command, CommandSource::Committed(from), now, |topology| {
             let applied = topology.commit_command(command);
             if let (Some(basic), Ok(applied)) = (basic, &applied) {

@@ -229,9 +229,14 @@ impl Router {
         screening: Screening,
         now: Timestamp,
     ) -> Targets {
-        let (cells, copies) = Default::default();
         let if_none = DropCause::DeadLetterUnroutable;
-        let mut targets = Targets { cells, if_none, is_closed: false, screening, copies };
+        let mut targets = Targets {
+            cells: SmallVec::default(),
+            if_none,
+            is_closed: false,
+            screening,
+            copies: BTreeMap::new(),
+        };
         let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
         if vhost.check_sends(message.exchange, message.keys).is_err() {

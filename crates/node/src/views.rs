@@ -82,7 +82,8 @@ impl NodeViews {
         &self,
     ) -> (BTreeMap<&'static str, DeliveredByKind>, HashMap<&'static str, u64>) {
         let (cells, deleted) = self.state.queues().all_and_deleted();
-        let (mut delivered, mut connections) = (deleted.delivered, Vec::new());
+        let mut delivered = deleted.delivered;
+        let mut connections = Vec::new();
         let mut consumers = HashMap::new();
         deleted.closing.values().for_each(|cell| add_delivered(&mut delivered, &cell.queue.lock()));
         for cell in cells {
@@ -467,7 +468,8 @@ fn flows(channel: &ChannelInfo, vhost: &Arc<str>, topology: &Topology) -> Channe
     let exchange = |name: &Arc<str>| topology.exchange(vhost, name).map(|_| Arc::clone(name));
     let queue = |id: QueueId| topology.queue_by_id(id).map(|queue| Arc::clone(&queue.name));
     let routed = routed.iter().filter_map(|(through, into, messages)| {
-        let (exchange, queue) = (exchange(through)?, queue(*into)?);
+        let exchange = exchange(through)?;
+        let queue = queue(*into)?;
         Some(RoutedTotals { vhost: Arc::clone(vhost), exchange, queue, messages: *messages })
     });
     ChannelFlows {

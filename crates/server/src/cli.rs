@@ -164,7 +164,8 @@ impl Serve {
             log_level: self.log_level.clone(),
         };
         let memory = crate::monitor::resources::memory_total();
-        let (file, environment) = (self.config.as_deref(), environment.into_iter().collect());
+        let file = self.config.as_deref();
+        let environment = environment.into_iter().collect();
         load::merge_layers(file, environment, &flags, memory, &Files::default())?
             .validate(load::check_parts)
     }

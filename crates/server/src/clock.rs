@@ -92,7 +92,8 @@ fn wall_ms() -> u64 {
 pub(crate) fn thread_time() -> Duration {
     use std::cell::Cell;
     thread_local!(static LAST: Cell<(Duration, Duration)> = Cell::default());
-    let (now, (read_at, reading)) = (uptime(), LAST.get());
+    let now = uptime();
+    let (read_at, reading) = LAST.get();
     if now < read_at + Duration::from_millis(1) {
         return reading;
     }

@@ -116,7 +116,8 @@ impl HistoryService {
     fn save(&self, write: impl FnOnce(&mut HistoryFile, &Archive, Timestamp)) {
         // `spawn_blocking` would let a write outlive the lock of the data directory.
         block_in_place(|| {
-            let (archive, now) = (self.state.samples.archive(), self.clock.now());
+            let archive = self.state.samples.archive();
+            let now = self.clock.now();
             archive.collect(&self.inbox, now);
             write(&mut self.file.lock(), archive, now);
         });

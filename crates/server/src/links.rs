@@ -69,8 +69,14 @@ impl LinkService {
         let broker = Arc::new(LocalBroker::new(node, clock, view, info, config, slots));
         let process = Arc::new(Process { broker, runtime: Default::default() });
         let supervisor = Arc::new(Supervisor::new(Arc::clone(&process) as _, LINKS_MAX));
-        let (data_dir, has_started) = (info.data_dir.clone(), watch::Sender::new(false));
-        Self { process, supervisor, planner: JoinSet::new(), data_dir, has_started }
+        let has_started = watch::Sender::new(false);
+        Self {
+            process,
+            supervisor,
+            planner: JoinSet::new(),
+            data_dir: info.data_dir.clone(),
+            has_started,
+        }
     }
 
     /// Returns the supervisor, through which operators list and restart the links.
@@ -102,7 +108,8 @@ impl LinkService {
             planned: Arc::clone(&planned),
         };
         self.planner.spawn(planner.run());
-        let (supervisor, has_started) = (Arc::clone(&self.supervisor), self.has_started.clone());
+        let supervisor = Arc::clone(&self.supervisor);
+        let has_started = self.has_started.clone();
         self.planner.spawn(async move {
             let started = async {
                 planned.notified().await;

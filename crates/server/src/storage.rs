@@ -140,7 +140,8 @@ impl Storage {
             stopping: Arc::clone(&stopping),
             stages: Arc::default(),
         };
-        let (first, second) = (shared.clone(), shared.clone());
+        let first = shared.clone();
+        let second = shared.clone();
         let mut threads = vec![
             spawn("store-write", move || first.run_writer())?,
             spawn("store-write-2", move || second.run_second_writer())?,
@@ -180,7 +181,8 @@ impl Storage {
 impl Shared {
     /// Runs the main writer: commits one group after another and sleeps when there is none.
     fn run_writer(self) {
-        let (waker, mut defers_acks) = (waker(), false);
+        let waker = waker();
+        let mut defers_acks = false;
         loop {
             let mut guard = self.stages.write.lock();
             let Some(group) = self.next_group(&waker, &mut guard, defers_acks) else { break };
@@ -311,7 +313,8 @@ impl Shared {
         if batch.is_empty() {
             return false;
         }
-        let (splices, tails) = (group.take_splices(), group.take_chunk_tails());
+        let splices = group.take_splices();
+        let tails = group.take_chunk_tails();
         let written = self.store.write_despite_damage(batch, &splices, tails);
         drop(splices);
         let written = written.unwrap_or_else(|failed| exit_on_failure(&failed));
@@ -375,7 +378,8 @@ impl Shared {
 
     /// Runs the scrubber, which paces the node's search for damaged chunks.
     fn run_scrubber(self) {
-        let (mut scrub, mut pause) = (None, FIRST_SCRUB_AFTER);
+        let mut scrub = None;
+        let mut pause = FIRST_SCRUB_AFTER;
         loop {
             thread::park_timeout(pause);
             if self.stopping.load(Ordering::Acquire) {

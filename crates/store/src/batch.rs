@@ -251,8 +251,8 @@ impl Batch {
     /// Moves the record into a batch of its own.
     #[must_use]
     pub fn take_record(&mut self) -> Self {
-        let (record, record_parts) =
-            (std::mem::take(&mut self.record), std::mem::take(&mut self.record_parts));
+        let record = std::mem::take(&mut self.record);
+        let record_parts = std::mem::take(&mut self.record_parts);
         Self { record, record_parts, ..Self::default() }
     }
 

@@ -57,7 +57,8 @@ pub(crate) fn verify(place: StoredItem, key: &[u8], value: &[u8]) -> Result<usiz
         let detail = format!("{} bytes is too short for a checksum", value.len());
         return Err(ReadError::Damaged { place, detail });
     };
-    let (expected, found) = (u32::from_le_bytes(*crc), checksum(key, inside));
+    let expected = u32::from_le_bytes(*crc);
+    let found = checksum(key, inside);
     if expected != found {
         let detail = format!("checksum {found:08x} instead of {expected:08x}");
         return Err(ReadError::Damaged { place, detail });

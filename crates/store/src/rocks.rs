@@ -387,7 +387,9 @@ impl RocksStore {
             self.sync_newest()?;
         }
         self.newest.lock().assert_may_write(writer.last, self.durable(), Place::Log);
-        let (gcn, bytes, before) = (writer.last.next(), record.len() as u64, now());
+        let gcn = writer.last.next();
+        let bytes = record.len() as u64;
+        let before = now();
         failpoint::pass("before-write");
         let file = writer.log.append(gcn, record, parts);
         let file = file.map_err(|e| StoreError::from_io("writing the commit log", &e))?;

@@ -153,8 +153,17 @@ impl Segments {
         }
         all.sort_unstable_by_key(|segment| segment.number);
         let number = all.last().map_or(0, |last| last.number);
-        let (directory, pin, retired) = (directory.into(), Arc::default(), Gcn(0));
-        Ok(Self { directory, kind, segment_bytes, all, number, retired, tail: None, pin })
+        let retired = Gcn(0);
+        Ok(Self {
+            directory: directory.into(),
+            kind,
+            segment_bytes,
+            all,
+            number,
+            retired,
+            tail: None,
+            pin: Arc::default(),
+        })
     }
 
     /// Marks the entries up to and including `upto` as no longer needed.

@@ -33,7 +33,8 @@ pub struct LinkOptions<'a> {
 
 impl<'a> LinkOptions<'a> {
     pub(super) fn attach(&self, handle: u32, message_bytes_max: usize) -> Attach<'a> {
-        let (mut source, mut target) = (Source::default(), Target::default());
+        let mut source = Source::default();
+        let mut target = Target::default();
         let is_sender = self.role == Role::Sender;
         if is_sender {
             (target.address, target.durable) = (Some(self.address), UNSETTLED_STATE);

@@ -75,7 +75,8 @@ impl Login {
             Credentials::Anonymous => ("ANONYMOUS", String::new()),
             Credentials::External => ("EXTERNAL", String::new()),
         };
-        let (mut init, hostname) = (Vec::new(), Some(settings.hostname));
+        let mut init = Vec::new();
+        let hostname = Some(settings.hostname);
         SaslInit { mechanism, initial_response: Some(response.as_bytes()), hostname }
             .put(&mut init);
 

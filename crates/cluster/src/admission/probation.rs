@@ -113,8 +113,8 @@ impl Probation {
         let responses = || round.voters.iter().flatten();
         self.best = responses().map(|peer| peer.end).fold(self.best, LogEnd::max);
         self.has_heard_all |= responses().count() == round.voters.len();
-        let (n_voters, n_silent) =
-            (round.voters.len() + 1, round.voters.len() - responses().count());
+        let n_voters = round.voters.len() + 1;
+        let n_silent = round.voters.len() - responses().count();
         self.has_heard_every_majority |= 2 * (n_silent + 1) <= n_voters || n_silent == 0;
         self.leader = round.leader;
         if let Some(lost) = &mut self.lost_log {

@@ -161,7 +161,8 @@ impl Batch {
         changes_max: usize,
         bytes_max: usize,
     ) -> Result<Self, FormatError> {
-        let (mut changes, mut bytes) = (Vec::new(), postcard::to_extend(&batch_id, Vec::new())?);
+        let mut changes = Vec::new();
+        let mut bytes = postcard::to_extend(&batch_id, Vec::new())?;
         while changes.len() < changes_max && bytes.len() < bytes_max {
             let Some(stamped) = waiting.next() else { break };
             bytes = postcard::to_extend(&stamped, bytes)?;

@@ -147,7 +147,8 @@ impl RaftState {
     /// As [`Topology::snapshot_commands`](leveret_model::Topology::snapshot_commands).
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot {
-        let (commands, metadata) = (self.topology.snapshot_commands(), self.metadata.clone());
+        let commands = self.topology.snapshot_commands();
+        let metadata = self.metadata.clone();
         StateSnapshot { commands, metadata }
     }
 }

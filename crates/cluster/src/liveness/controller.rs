@@ -203,7 +203,8 @@ impl Controller {
         now: Timestamp,
     ) -> Vec<ClusterCommand> {
         self.health.update(metadata, self.extra_timeout_ms, now);
-        let (mut commands, mut returning) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut returning = Vec::new();
         for (id, node) in metadata.nodes() {
             let incarnation = node.incarnation;
             let liveness = self.liveness.entry(id).or_insert_with(|| {

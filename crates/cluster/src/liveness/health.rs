@@ -265,7 +265,8 @@ impl HealthMonitor {
         let ranked = candidates.into_iter().filter_map(|node| {
             let n_faults = count_faults(node);
             let has_disk = !open.contains(&Fault::Disk(node));
-            let (info, n_down) = (metadata.node(node)?, n_queues_down_without(node, metadata)?);
+            let info = metadata.node(node)?;
+            let n_down = n_queues_down_without(node, metadata)?;
             let has_data = info.role == NodeRole::Data;
             Some(((has_disk, Reverse(n_faults), n_down, has_data, info.n_leaders), Reverse(node)))
         });

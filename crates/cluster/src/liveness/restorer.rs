@@ -87,7 +87,8 @@ impl Restorer {
             return Vec::new();
         }
         short.sort_by_key(|(id, queue)| (!earlier.contains_key(id), queue.in_sync().count()));
-        let (mut loads, copies_max) = (loads(metadata), Limits::get().copies_per_node);
+        let mut loads = loads(metadata);
+        let copies_max = Limits::get().copies_per_node;
         for (id, queue) in short {
             let free = metadata.free_nodes(queue).filter(|node| loads[node].n_copying < copies_max);
             let rank = |node: &NodeId| {

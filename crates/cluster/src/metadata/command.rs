@@ -331,7 +331,8 @@ impl MetadataChanges {
     ) {
         self.touch(queue);
         let leader_of = |assignment: &QueueAssignment| assignment.leader.map(|leader| leader.node);
-        let (from, to) = (leader_of(before), leader_of(after));
+        let from = leader_of(before);
+        let to = leader_of(after);
         if after.lineage > before.lineage
             && let Some(to) = to
         {

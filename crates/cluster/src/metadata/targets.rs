@@ -125,7 +125,8 @@ impl Metadata {
     /// Returns the target of a queue that predates feature level 2. An operator may have removed
     /// its missing replicas on purpose, so they are reported and not restored.
     fn inherited_target(&self, assignment: &QueueAssignment) -> Option<ReplicaTarget> {
-        let (declared, n_replicas) = (declared_size(assignment)?, assignment.replicas.len());
+        let declared = declared_size(assignment)?;
+        let n_replicas = assignment.replicas.len();
         let possible = declared.min(self.data_nodes().count());
         let restored = if n_replicas < possible { n_replicas } else { declared.max(n_replicas) };
         Some(ReplicaTarget { restored, expected: possible.max(n_replicas) })
@@ -166,7 +167,8 @@ impl Metadata {
     }
 
     fn surplus_replica(&self, queue: QueueId) -> Option<NodeId> {
-        let (target, assignment) = (self.targets.0.get(&queue)?.restored, self.queue(queue)?);
+        let target = self.targets.0.get(&queue)?.restored;
+        let assignment = self.queue(queue)?;
         if self.lasting(assignment).count() > target
             && let Some(newest) = self.lasting(assignment).filter(|it| !it.member).last()
         {

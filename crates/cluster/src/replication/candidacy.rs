@@ -96,7 +96,8 @@ impl Replica {
     /// Takes the command that passes the leadership to a replica with a longer log, if it is due.
     #[doc(hidden)]
     pub fn take_transfer(&mut self) -> Option<ClusterCommand> {
-        let (queue, epoch) = (self.queue, self.promised);
+        let queue = self.queue;
+        let epoch = self.promised;
         let candidacy = self.candidacy_mut()?;
         let (to, _) = candidacy.successor?;
         // This replica has delivered nothing in its epoch.
@@ -133,7 +134,9 @@ impl Replica {
         let is_current =
             conflict.epoch == self.promised && replica.is_some_and(|it| it.rid == conflict.rid);
         if is_current && let Some(candidacy) = self.candidacy_mut() {
-            let (node, end, round) = (conflict.node, conflict.end, candidacy.n_rounds);
+            let node = conflict.node;
+            let end = conflict.end;
+            let round = candidacy.n_rounds;
             candidacy.ends.retain(|it| it.node != node);
             candidacy.ends.push(LogEnd { node, end, round });
             self.review_candidacy(now, fx);
@@ -156,7 +159,10 @@ impl Replica {
 
     /// Asks the in-sync and electable replicas that have not responded yet, or have a longer log.
     fn ask_for_ends(&mut self, now: Timestamp, fx: &mut Effects) {
-        let (queue, leader, epoch, own) = (self.queue, self.node, self.promised, self.log.end());
+        let queue = self.queue;
+        let leader = self.node;
+        let epoch = self.promised;
+        let own = self.log.end();
         let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
         else {
             return;
@@ -165,16 +171,18 @@ impl Replica {
         for replica in assignment.replicas.iter().filter(|it| assignment.is_complete(it.node)) {
             let is_settled = |it: &LogEnd| it.node == replica.node && it.end <= own;
             if replica.node != leader && !candidacy.ends.iter().any(is_settled) {
-                let (rid, prev) = (replica.rid, Position { epoch, index: BEYOND_EVERY_LOG });
-                let (entries, commit) = (Vec::new(), OpIndex(0));
-                let probe = Append { queue, rid, epoch, leader, prev, entries, commit };
+                let rid = replica.rid;
+                let prev = Position { epoch, index: BEYOND_EVERY_LOG };
+                let commit = OpIndex(0);
+                let probe = Append { queue, rid, epoch, leader, prev, entries: Vec::new(), commit };
                 fx.sends.push((replica.node, ReplicaMessage::Append(probe)));
             }
         }
     }
 
     fn review_candidacy(&mut self, now: Timestamp, fx: &mut Effects) {
-        let (me, own) = (self.node, self.log.end());
+        let me = self.node;
+        let own = self.log.end();
         let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
         else {
             return;

@@ -60,7 +60,9 @@ impl Replica {
             return;
         }
         if !self.log_matches(prev) {
-            let (queue, node, rid) = (self.queue, self.node, self.rid);
+            let queue = self.queue;
+            let node = self.node;
+            let rid = self.rid;
             let end = self.log.end_of(prev.epoch);
             let conflict = Conflict { queue, node, rid, epoch, prev, end };
             return fx.sends.push((leader, ReplicaMessage::Conflict(conflict)));
@@ -109,7 +111,8 @@ impl Replica {
         let Some(first) = indexes.first().copied() else { return Ok(()) };
         if first <= self.log.end().index {
             if first <= self.commit && Bug::planted().is_none() {
-                let (queue, epoch) = (self.queue, self.promised);
+                let queue = self.queue;
+                let epoch = self.promised;
                 return Err(FatalError::CommittedEntryDiffers { queue, epoch, index: first });
             }
             self.log.truncate(first);
@@ -138,7 +141,8 @@ impl Replica {
         if !self.accept_leader(part.rid, part.epoch, part.leader, fx) {
             return;
         }
-        let (at, natural) = (part.at, part.natural);
+        let at = part.at;
+        let natural = part.natural;
         let has_position = at.index <= self.commit || self.log.has(at);
         let Role::Follower(follower) = &mut self.role else { return };
         // A snapshot that adds nothing must not replace the log. Acks for that log may still be in
@@ -164,7 +168,10 @@ impl Replica {
         }
         let Role::Follower(follower) = &self.role else { return };
         let next = follower.incoming.map_or(0, |(_, next)| next);
-        let (queue, node, rid, epoch) = (self.queue, self.node, self.rid, self.promised);
+        let queue = self.queue;
+        let node = self.node;
+        let rid = self.rid;
+        let epoch = self.promised;
         let Some(leader) = follower.leader else { return };
         let ack = SnapshotAck { queue, node, rid, epoch, at, next, has: Vec::new() };
         fx.sends.push((leader, ReplicaMessage::PartAck(ack)));

@@ -474,7 +474,8 @@ impl Replica {
         for pace in leader.followers.iter_mut().filter_map(|follower| follower.pace.as_mut()) {
             rejoin_due |= pace.tick(now);
         }
-        let (log, commit) = (&self.log, self.commit);
+        let log = &self.log;
+        let commit = self.commit;
         let behind_followers = |follower: &&mut Progress| {
             !follower.is_caught_up(log, commit) && follower.resend_at() <= now
         };
@@ -574,7 +575,8 @@ impl Replica {
         if !active || leader.pending.is_some() {
             return;
         }
-        let (epoch, visible) = (leader.epoch, leader.visible);
+        let epoch = leader.epoch;
+        let visible = leader.visible;
         let Some(follower) = leader.follower(node) else { return };
         let change = IsrChange {
             queue: self.queue,
@@ -693,7 +695,8 @@ impl Replica {
         let early = Bug::AcksBeforeSynced.is_planted();
         let end = self.log.end().index;
         let own = if early { end } else { self.log.durable() };
-        let (mut visible, mut commit) = (end, own);
+        let mut visible = end;
+        let mut commit = own;
         for follower in &leader.followers {
             if self.is_counted(leader, assignment, follower.node)
                 && !Bug::ConfirmsAlone.is_planted()

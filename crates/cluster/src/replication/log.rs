@@ -184,7 +184,9 @@ impl OpLog {
     /// any.
     #[must_use]
     pub fn slice(&self, first: OpIndex, bytes_max: usize) -> Vec<Entry> {
-        let (mut out, mut bytes, mut index) = (Vec::new(), 0, first);
+        let mut out = Vec::new();
+        let mut bytes = 0;
+        let mut index = first;
         while let Some(entry) = self.get(index) {
             bytes += entry.byte_len();
             if bytes > bytes_max && !out.is_empty() {
@@ -204,7 +206,8 @@ impl OpLog {
             let n = index.0.saturating_sub(self.base.index.0);
             usize::try_from(n).unwrap_or(usize::MAX).min(self.entries.len())
         };
-        let (from, to) = (at(after), at(upto));
+        let from = at(after);
+        let to = at(upto);
         self.entries.range(from.min(to)..to).map(Entry::byte_len).sum()
     }
 
@@ -219,7 +222,8 @@ impl OpLog {
     /// # Panics
     /// If the log lacks one, because its publishes would be neither confirmed nor deduplicated.
     pub(super) fn committing(&self, after: OpIndex, upto: OpIndex) -> impl Iterator<Item = &Entry> {
-        let (base, end) = (self.base.index, self.end().index);
+        let base = self.base.index;
+        let end = self.end().index;
         assert!(
             base <= after && upto <= end || Bug::planted().is_some(),
             "the commit index moves from {after:?} to {upto:?} in a log from {base:?} to {end:?}"
@@ -319,7 +323,8 @@ impl OpLog {
 
     /// Records that all writes up to `upto` are fsynced.
     pub fn mark_durable(&mut self, upto: WriteTicket) {
-        let (done, end) = (self.writing.partition_point(|it| it.0 <= upto), self.end().index);
+        let done = self.writing.partition_point(|it| it.0 <= upto);
+        let end = self.end().index;
         for (_, index) in self.writing.drain(..done) {
             self.durable = self.durable.max(index.min(end));
         }

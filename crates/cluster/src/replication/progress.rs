@@ -261,7 +261,8 @@ impl Progress {
         fx: &mut Effects,
     ) -> Option<u64> {
         let before = Position { epoch: log.epoch_at(prev)?, index: prev };
-        let (first, bytes_max) = (OpIndex(prev.0 + 1), Limits::get().append_bytes);
+        let first = OpIndex(prev.0 + 1);
+        let bytes_max = Limits::get().append_bytes;
         let entries = if matches!(self.flow, Flow::Probe { .. }) {
             // Probes omit large entries. The original may still be in flight, and the probe's
             // response shows whether to resend it.
@@ -441,7 +442,8 @@ impl Progress {
         // After part 0, wait for the follower to report the messages that it already has.
         snapshot.continues = part > 0 && next_part == NextPart::AtOnce;
         let LeaderHeader { queue, epoch, leader, cfg, .. } = header;
-        let (rid, last) = (self.rid, next_part == NextPart::Nothing);
+        let rid = self.rid;
+        let last = next_part == NextPart::Nothing;
         // Later publishes reach the follower through the log entries after the snapshot.
         let sessions = if last { snapshot.sessions.clone() } else { Vec::new() };
         let part = SnapshotPart {
@@ -469,7 +471,8 @@ impl Progress {
             && std::mem::take(&mut snapshot.continues)
         {
             snapshot.requested += 1;
-            let (part, has) = (snapshot.requested, snapshot.has.clone());
+            let part = snapshot.requested;
+            let has = snapshot.has.clone();
             fx.supplies.push(SnapshotRead { node: self.node, at, part, has });
         }
     }

@@ -118,7 +118,8 @@ impl AddressBook {
         observed: Option<Arc<str>>,
         connected: &[NodeId],
     ) -> Vec<NodeId> {
-        let (mut peers, mut changed) = (self.peers.lock(), Vec::new());
+        let mut peers = self.peers.lock();
+        let mut changed = Vec::new();
         let sender = peers.entry(from).or_default();
         let is_new = sender.advertised.as_ref() != Some(&address) || sender.observed != observed;
         if is_new && !connected.contains(&from) {
@@ -154,7 +155,8 @@ impl Transport {
 
     /// Exchanges addresses with the member at `address`, if there is one. Returns its id.
     pub async fn introduce(&self, address: &str) -> Option<NodeId> {
-        let (calls, ours) = (Arc::clone(self.calls.get()?), self.introduction()?);
+        let calls = Arc::clone(self.calls.get()?);
+        let ours = self.introduction()?;
         let me = self.identity.node;
         let check_peer = move |theirs: &Hello| match calls.refuses(theirs) {
             _ if theirs.node == me => Err(PeerMismatch::WrongNode(NodeId::default())),
@@ -171,7 +173,8 @@ impl Transport {
 
     /// Returns the address at which the member at `address` is connected to this node, if it is.
     pub(crate) async fn own_address_at(&self, address: &str) -> Option<Arc<str>> {
-        let (ours, kind) = (self.introduction()?, ConnectionKind::Introduction);
+        let ours = self.introduction()?;
+        let kind = ConnectionKind::Introduction;
         let connection =
             handshake::connect(&self.identity, self.hello(), kind, address, |_| Ok(()));
         let theirs = exchange(&mut connection.await.ok()?, &ours).await?;
@@ -197,7 +200,8 @@ impl Transport {
     }
 
     fn introduction(&self) -> Option<Frame> {
-        let (address, connected) = (Arc::clone(self.addresses.own.get()?), self.connected());
+        let address = Arc::clone(self.addresses.own.get()?);
+        let connected = self.connected();
         let mut peers = self.peer_addresses();
         peers.retain(|(node, _)| connected.contains(node));
         let bytes = postcard::to_extend(&Introduction { address, peers }, Vec::new()).ok()?;

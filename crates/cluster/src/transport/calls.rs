@@ -101,7 +101,8 @@ pub(super) async fn run_client(
         }
     };
     let reading = async {
-        let (mut probe, mut has_response) = (probe_timer(), false);
+        let mut probe = probe_timer();
+        let mut has_response = false;
         loop {
             tokio::select! {
                 response = reader.next(PAYLOAD_BYTES_MAX) => {
@@ -151,7 +152,8 @@ pub(super) async fn run_server(
     kind: ConnectionKind,
     calls: Arc<dyn CallHandler>,
 ) -> StreamError {
-    let (version, from) = (connection.version(), connection.theirs.node);
+    let version = connection.version();
+    let from = connection.theirs.node;
     let Connection { mut reader, writer, .. } = connection;
     let writer = Arc::new(Mutex::new(writer));
     let permits = Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX));

@@ -55,7 +55,8 @@ pub(super) async fn send(
     outbox: &Outbox,
     handler: &dyn PeerFrameHandler,
 ) -> Result<Infallible, StreamError> {
-    let (version, to) = (connection.version(), connection.theirs.node);
+    let version = connection.version();
+    let to = connection.theirs.node;
     let Connection { mut reader, writer, .. } = connection;
     outbox.set_idle(writer, Vec::new());
     let watchdog = Watchdog::new(version);
@@ -65,7 +66,8 @@ pub(super) async fn send(
         error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
     };
     let writing = async {
-        let (mut probe, mut number) = (probe_timer(), 0);
+        let mut probe = probe_timer();
+        let mut number = 0;
         loop {
             tokio::select! {
                 () = outbox.changed() => {}
@@ -129,16 +131,20 @@ pub(super) async fn receive(
     call_runtime: &Handle,
     on_heard: impl Fn() + Send,
 ) -> StreamError {
-    let (version, from) = (connection.version(), connection.theirs.node);
+    let version = connection.version();
+    let from = connection.theirs.node;
     let Connection { mut reader, writer, .. } = connection;
     let guard = ReceiveGuard { from, frames: &*frames };
     let responder = Arc::new(Responder { writer: Mutex::new(writer), version });
-    let (lag, mut reporter) = (Arc::new(ReadLag::new()), JoinSet::new());
+    let lag = Arc::new(ReadLag::new());
+    let mut reporter = JoinSet::new();
     let reports = report_lag(Arc::clone(&lag), Arc::clone(&responder), from, Arc::clone(&frames));
     reporter.spawn_on(reports, call_runtime);
     // A leader that cannot be told of the lag would take the pauses for followers that are behind.
     let may_pause = version >= PeerFrame::ReadLag { lag_ms: 0 }.min_version();
-    let (mut probe, mut heard, mut n_handled) = (probe_timer(), 0, 0);
+    let mut probe = probe_timer();
+    let mut heard = 0;
+    let mut n_handled = 0;
     loop {
         let must_ack = tokio::select! {
             biased;

@@ -130,7 +130,8 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
     if let Some(peer) = transport.peers.lock().get(&from) {
         peer.skip_backoff();
     }
-    let (calls, frames) = (transport.calls.get().cloned(), transport.frames.get().cloned());
+    let calls = transport.calls.get().cloned();
+    let frames = transport.frames.get().cloned();
     let mut incoming = transport.incoming.lock();
     if transport.is_shut_down.load(Ordering::SeqCst) {
         return;

@@ -149,7 +149,8 @@ impl Outbox {
         let is_due = inner.is_due;
         let writer = inner.writer.take_if(|_| is_due)?;
         (inner.is_due, inner.frame_bytes) = (false, 0);
-        let (bytes, frames) = (std::mem::take(&mut inner.bytes), std::mem::take(&mut inner.frames));
+        let bytes = std::mem::take(&mut inner.bytes);
+        let frames = std::mem::take(&mut inner.frames);
         inner.writes_large_frame =
             frames.iter().any(|frame| frame.payload_bytes() > OUTBOX_BYTES_MAX);
         let waker = inner.sender_waker.take();

@@ -229,7 +229,8 @@ impl Dialer {
         kind: ConnectionKind,
     ) -> Option<Result<handshake::Connection, HandshakeError>> {
         let transport = self.ready().await?;
-        let (identity, hello) = (transport.identity.clone(), transport.hello());
+        let identity = transport.identity.clone();
+        let hello = transport.hello();
         let check_peer = transport.peer_check(self.node);
         let address = transport.addresses.current(self.node)?;
         drop(transport);
@@ -268,7 +269,8 @@ impl Dialer {
             let pause = match connection {
                 None => return,
                 Some(Ok(connection)) => {
-                    let (name, protocol) = (&connection.theirs.name, connection.version());
+                    let name = &connection.theirs.name;
+                    let protocol = connection.version();
                     span = self.span(Some(name), ConnectionKind::Calls);
                     span.in_scope(
                         || info!(node = %self.node, %name, protocol, "connected to peer"),
@@ -332,7 +334,8 @@ impl Dialer {
                     let up = ConnectionGuard { node: self.node, outbox: &outbox, frames: &*to };
                     // The handler visits every queue, and its first frames must not wait for that.
                     let mut sender = JoinSet::new();
-                    let (queued, handler) = (Arc::clone(&outbox), Arc::clone(&to));
+                    let queued = Arc::clone(&outbox);
+                    let handler = Arc::clone(&to);
                     sender.spawn(async move { frames::send(connection, &queued, &*handler).await });
                     span.in_scope(|| to.up(self.node, incarnation));
                     let Some(Ok(Err(ended))) = sender.join_next().await else { return };

@@ -35,7 +35,8 @@ impl OwnNonces {
 
     /// Returns a flag that is set when `nonce` is received, for as long as the caller holds it.
     fn watch(&self, nonce: Nonce) -> Arc<AtomicBool> {
-        let (mut nonces, is_received) = (self.0.lock(), Arc::default());
+        let mut nonces = self.0.lock();
+        let is_received = Arc::default();
         nonces.retain(|(_, flag)| flag.strong_count() > 0);
         nonces.push((nonce, Arc::downgrade(&is_received)));
         is_received
@@ -73,7 +74,8 @@ impl Transport {
     pub(crate) async fn sight(&self, address: &str) -> Option<Sighting> {
         let nonce = Nonce((self.identity.draw)());
         let is_received = self.own_nonces.watch(nonce);
-        let (kind, asked_at) = (ConnectionKind::Control, (self.identity.clock)());
+        let kind = ConnectionKind::Control;
+        let asked_at = (self.identity.clock)();
         let hello = connect_as_non_member(&self.identity, nonce, kind, address).await.ok()?.theirs;
         let lead_ms = lead_ms(hello.now, asked_at, (self.identity.clock)());
         let is_self = is_received.load(Ordering::Acquire);

@@ -65,8 +65,8 @@ pub(super) fn dial(address: &str) -> Option<BoxFuture<io::Result<Halves>>> {
     if paths.cuts.contains(&(from, to)) || paths.cuts.contains(&(to, from)) {
         return Some(Box::pin(std::future::pending()));
     }
-    let ((our_writer, their_reader), (their_writer, our_reader)) =
-        (paths.pipe(from, to), paths.pipe(to, from));
+    let (our_writer, their_reader) = paths.pipe(from, to);
+    let (their_writer, our_reader) = paths.pipe(to, from);
     let dialled = match paths.backlogs.get_mut(&to) {
         None => Err(ErrorKind::ConnectionRefused.into()),
         Some(backlog) => {
@@ -109,7 +109,8 @@ impl Network {
 
     /// Puts a firewall between two hosts, which resets their connections and refuses new ones.
     pub(crate) fn reject(&self, a: SocketAddr, b: SocketAddr) {
-        let (routes, mut paths) = ([(a, b), (b, a)], self.0.lock());
+        let routes = [(a, b), (b, a)];
+        let mut paths = self.0.lock();
         paths.rejections.extend(routes);
         let pipes = paths.pipes.iter().map(|pipe| pipe.lock());
         pipes.filter(|pipe| routes.contains(&pipe.route)).for_each(|mut pipe| pipe.end());

@@ -158,7 +158,8 @@ impl Hello {
             });
         }
         if theirs.cluster != self.cluster {
-            let (theirs, ours) = (theirs.cluster, self.cluster);
+            let theirs = theirs.cluster;
+            let ours = self.cluster;
             return Err(HandshakeRefusal::Cluster { name: name(), theirs, ours });
         }
         let apart_ms = now.since(theirs.now).max(theirs.now.since(now));

@@ -107,7 +107,8 @@ impl PeerFrame {
     }
 
     pub(super) fn fits(&self, version: u16) -> Result<(), WireError> {
-        let (kind, needs) = (self.kind(), self.min_version());
+        let kind = self.kind();
+        let needs = self.min_version();
         if version < needs { Err(WireError::NeedsVersion { kind, needs, version }) } else { Ok(()) }
     }
 

@@ -36,15 +36,21 @@ pub(super) fn hello() -> Hello {
 
 /// Returns one replica message of each kind.
 pub(super) fn messages() -> Vec<ReplicaMessage> {
-    let (queue, rid, epoch) = (QueueId(300), ReplicaId(5), Epoch(1 << 40));
-    let (leader, node, incarnation) = (NodeId(1), NodeId(2), Incarnation(3));
+    let queue = QueueId(300);
+    let rid = ReplicaId(5);
+    let epoch = Epoch(1 << 40);
+    let leader = NodeId(1);
+    let node = NodeId(2);
+    let incarnation = Incarnation(3);
     let session = ProducerId { incarnation, channel: 9 };
     let at = Position { epoch, index: OpIndex(7) };
     let origin = Some(PublishRange { session, first: 1, n: 3 });
     let op = |bytes: &[u8]| Payload::Op(OpBytes { origin, bytes: bytes.into() });
     let entries = [Payload::EpochStart, op(b""), op(&[0, 255, 10]), Payload::SessionEnd(session)];
     let entries = entries.into_iter().map(|payload| Entry { epoch, payload }).collect();
-    let (received, durable, lacks_upto) = (OpIndex(9), OpIndex(8), OpIndex(0));
+    let received = OpIndex(9);
+    let durable = OpIndex(8);
+    let lacks_upto = OpIndex(0);
     vec![
         ReplicaMessage::Append(Append {
             queue,
@@ -96,7 +102,8 @@ pub(super) fn messages() -> Vec<ReplicaMessage> {
 /// Returns sample frames with every kind of replica message.
 #[must_use]
 pub fn frames() -> Vec<Frame> {
-    let (caller, called) = (Nonce([1; 32]), Nonce([2; 32]));
+    let caller = Nonce([1; 32]);
+    let called = Nonce([2; 32]);
     let isr_change = IsrChange {
         queue: QueueId(1),
         leader: NodeId(1),
@@ -139,13 +146,20 @@ pub(super) fn transfers() -> Vec<super::transfer::Transfer> {
     else {
         panic!("the first routing sample is a batch")
     };
-    let (tag, seen) = (delta.removed[0], VersionVector::from([(incarnation, 5)]));
-    let (transfer, after) = (TransferId { requester: Incarnation(4), number: 6 }, Some(tag));
+    let tag = delta.removed[0];
+    let seen = VersionVector::from([(incarnation, 5)]);
+    let transfer = TransferId { requester: Incarnation(4), number: 6 };
+    let after = Some(tag);
     let page = |end| {
-        let (entries, known, removed) = (delta.added.clone(), vec![tag], vec![tag]);
-        TransferBody::Page { transfer, page: Some(Page { after, entries, known, removed, end }) }
+        let known = vec![tag];
+        let removed = vec![tag];
+        TransferBody::Page {
+            transfer,
+            page: Some(Page { after, entries: delta.added.clone(), known, removed, end }),
+        }
     };
-    let (position, awaits) = (LogPosition::MAX, Some(transfer.requester));
+    let position = LogPosition::MAX;
+    let awaits = Some(transfer.requester);
     let bodies = [
         TransferBody::Summary(Summary { seen: seen.clone(), position, awaits, opens_link: true }),
         TransferBody::Fetch(Fetch { transfer, request: 7, after, seen: seen.clone() }),
@@ -157,8 +171,10 @@ pub(super) fn transfers() -> Vec<super::transfer::Transfer> {
 }
 
 fn routing() -> impl Iterator<Item = Frame> {
-    let (origin, position) = (Incarnation(3), LogPosition { entry: 70, commands: 2 });
-    let (tag, queue) = (Tag { origin, batch: 5, serial: 9 }, QueueId(300));
+    let origin = Incarnation(3);
+    let position = LogPosition { entry: 70, commands: 2 };
+    let tag = Tag { origin, batch: 5, serial: 9 };
+    let queue = QueueId(300);
     let spec = BindingSpec {
         vhost: "/".into(),
         source: "x".into(),
@@ -177,14 +193,16 @@ fn routing() -> impl Iterator<Item = Frame> {
         Body::Ack { origin, batch: 5, own: 4 },
         Body::Doomed { queue, epoch: Epoch(2) },
     ];
-    let (from, to) = (NodeId(1), NodeId(2));
+    let from = NodeId(1);
+    let to = NodeId(2);
     bodies
         .into_iter()
         .map(move |body| Frame::Routing(Routing { from, incarnation: origin, to, body }))
 }
 
 fn timed_events() -> Vec<TimedEvent> {
-    let (at, queue) = (Timestamp(1_000_000), QueueId(300));
+    let at = Timestamp(1_000_000);
+    let queue = QueueId(300);
     let led = MetadataEvent::LeaderChanged { queue, from: Some(NodeId(1)), to: None };
     [MetadataEvent::NodeDown(NodeId(1)), led].map(|notice| TimedEvent { at, notice }).into()
 }
@@ -207,7 +225,9 @@ fn subscriber() -> RemoteConsumerSpec {
 }
 
 fn proxy_requests() -> Vec<ProxyRequest> {
-    let (queue, request, consumer) = (QueueId(300), 8, ConsumerId(9));
+    let queue = QueueId(300);
+    let request = 8;
+    let consumer = ConsumerId(9);
     let session = ProducerId { incarnation: Incarnation(3), channel: 9 };
     let range = SeqRange { first: Seq::new(2, 70), n: 4 };
     let done = |consumer, how| SettledRange { consumer, range, how };
@@ -264,7 +284,9 @@ fn proxy_requests() -> Vec<ProxyRequest> {
 }
 
 fn proxy_events() -> Vec<ProxyEvent> {
-    let (queue, request, consumer) = (QueueId(300), 8, ConsumerId(9));
+    let queue = QueueId(300);
+    let request = 8;
+    let consumer = ConsumerId(9);
     let session = ProducerId { incarnation: Incarnation(3), channel: 9 };
     let messages = DeliveryBatch {
         first: Seq::new(0, 9),

@@ -35,7 +35,8 @@ pub(super) fn count_dropped(
 pub(super) fn count_confirmed(settings: &QueueSettings, reason: DropReason, fx: &mut Effects) {
     let strategy = settings.dead_letter_strategy;
     if reason.death().is_some() && strategy == DeadLetterStrategy::AtLeastOnce {
-        let (kind, strategy) = (settings.kind(), Some(strategy));
+        let kind = settings.kind();
+        let strategy = Some(strategy);
         fx.deaths.push(DeathCount { kind, reason: None, strategy, n: 1 });
     }
 }

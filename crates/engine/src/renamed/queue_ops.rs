@@ -124,7 +124,8 @@ impl LoggedOp {
     }
 
     fn current(&self) -> EmittedOp {
-        let (index, op) = (self.index, self.op.clone().current());
+        let index = self.index;
+        let op = self.op.clone().current();
         EmittedOp { index, op, footprint: self.trace, format: QueueFormat::Legacy }
     }
 }

@@ -30,7 +30,9 @@ pub fn parse(mechanism: Mechanism, response: &[u8], peer: &Peer) -> Option<Login
 /// Parses `identity\0user\0password`. The identity must be empty or the user.
 fn plain(response: &[u8]) -> Option<LoginCredentials> {
     let mut parts = response.split(|byte| *byte == 0);
-    let (identity, user, password) = (parts.next()?, parts.next()?, parts.next()?);
+    let identity = parts.next()?;
+    let user = parts.next()?;
+    let password = parts.next()?;
     let is_valid = (identity.is_empty() || identity == user) && parts.next().is_none();
     if is_valid { with_password(user, password) } else { None }
 }

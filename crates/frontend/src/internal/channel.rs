@@ -156,9 +156,14 @@ impl Channel {
             }
             Request::SetPrefetch(count) => self.subscriber.set_prefetch(*count),
             Request::Subscribe { queue, tag, no_ack, arguments } => {
-                let (queue, arguments) = (&self.declarer.queue_name(queue)?, arguments.clone());
-                let wanted =
-                    Subscription { queue, tag, no_ack: *no_ack, exclusive: false, arguments };
+                let queue = &self.declarer.queue_name(queue)?;
+                let wanted = Subscription {
+                    queue,
+                    tag,
+                    no_ack: *no_ack,
+                    exclusive: false,
+                    arguments: arguments.clone(),
+                };
                 let call = self.subscriber.subscribe(wanted, cx)?;
                 self.call(call, PendingCall::Subscribe, context)?;
             }
@@ -185,7 +190,8 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), ErrorReply> {
         let Publish { exchange, routing_key, mandatory, properties, body } = publish;
-        let (exchange, routing_key) = (short_string(exchange), short_string(routing_key));
+        let exchange = short_string(exchange);
+        let routing_key = short_string(routing_key);
         let address = encode_address(exchange.as_str().as_bytes(), routing_key.as_str().as_bytes());
         let body =
             if body.len() >= BODY_BY_REFERENCE { Body::Shared(body) } else { Body::Inline(body) };
@@ -209,7 +215,8 @@ impl Channel {
         } else {
             Body::Inline(packed.body())
         };
-        let (address, properties) = (packed.address(), packed.properties());
+        let address = packed.address();
+        let properties = packed.properties();
         let message = Message { address, mandatory, properties, body };
         let mut context = context.for_publish(&mut self.stats, self.publishing);
         if packed.sections().is_empty() {
@@ -238,7 +245,8 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) {
         let body_max = body_max.min(BODY_BY_REFERENCE as u64 - 1);
-        let (mut waiting, mut n_bytes) = (requests.iter(), 0);
+        let mut waiting = requests.iter();
+        let mut n_bytes = 0;
         let next = || {
             let Request::Forward { message, .. } = waiting.next()? else { return None };
             let belongs = message.address() == address
@@ -249,7 +257,8 @@ impl Channel {
             n_bytes += OVERHEAD_BYTES + message.n_bytes();
             Some(plain)
         };
-        let (client, broker) = (&mut *context.client, &mut *context.broker);
+        let client = &mut *context.client;
+        let broker = &mut *context.broker;
         let n = self.publisher.publish_run(address, next, client, &mut self.stats, broker);
         client.counters.frames_received += n;
         client.counters.bytes_received += n_bytes as u64;
@@ -352,7 +361,9 @@ impl Channel {
 
     /// Logs the error that closes the channel.
     pub(super) fn log<B: Broker>(&self, reply: &ErrorReply, client: &ClientState, broker: &mut B) {
-        let (user, vhost, channel) = (&*client.user_name, &*client.vhost, self.key.number);
+        let user = &*client.user_name;
+        let vhost = &*client.vhost;
+        let channel = self.key.number;
         broker.report(Report::ChannelFailed(&ChannelException {
             user,
             vhost,

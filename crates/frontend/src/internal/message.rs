@@ -93,7 +93,8 @@ impl DeliveredRun {
 
     /// Returns the messages in order.
     pub fn messages(&self) -> impl Iterator<Item = Outgoing<'_, '_>> {
-        let (delivery, mut start) = (&self.delivery, 0);
+        let delivery = &self.delivery;
+        let mut start = 0;
         (0..delivery.n).map(move |index| {
             let record = delivery.block.record(delivery.first + index);
             let (properties, redelivered) = match self.changed.get(index as usize) {

@@ -158,7 +158,8 @@ fn check_properties_size(properties: &[u8], frame_max: usize) -> Result<(), Erro
     if frame_max == 0 || size <= frame_max {
         return Ok(());
     }
-    let (octets, max) = (format_octets(&[]), frame_max.saturating_sub(FRAME_OVERHEAD));
+    let octets = format_octets(&[]);
+    let max = frame_max.saturating_sub(FRAME_OVERHEAD);
     let explanation = format!("type 2, {octets}: {{frame_too_large,{size},{max}}}");
     Err(ErrorReply::new(ReplyCode::FRAME_ERROR, &explanation))
 }

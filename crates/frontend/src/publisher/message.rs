@@ -73,7 +73,8 @@ impl<'a> PlainMessage<'a> {
         } else {
             Properties::new(properties).summary().ok().filter(|it| !needs_processing(it))?
         };
-        let (persistent, priority) = (summary.is_persistent(), summary.priority());
+        let persistent = summary.is_persistent();
+        let priority = summary.priority();
         Some(Self { properties, persistent, priority, body })
     }
 }

@@ -167,8 +167,8 @@ impl Publisher {
         if context.hooks.is_transactional() {
             // The commit makes the copies again.
             let screening = Screening { is_deferred: true, ..screening };
-            let (mandatory, only_delayed) = (message.mandatory, false);
-            let staged = Staged::Routed { targets, mandatory, only_delayed, screening };
+            let mandatory = message.mandatory;
+            let staged = Staged::Routed { targets, mandatory, only_delayed: false, screening };
             return context.hooks.stage(record, staged);
         }
         let mut confirm = self.confirms.as_mut().map(|confirms| {
@@ -228,7 +228,8 @@ impl Publisher {
             let reason = RefusalReason::MaxLength;
             self.note_outcome(PublishOutcome::Rejected { queue: None, reason });
         } else if !message.mandatory {
-            let (vhost, exchange) = (&context.client.vhost, message.names().0);
+            let vhost = &context.client.vhost;
+            let exchange = message.names().0;
             context.broker.report(Report::Dropped {
                 vhost,
                 exchange,
@@ -340,7 +341,8 @@ fn route<B: Broker, H: PublishHooks>(
     if let Some(vhost) = access.vhost() {
         vhost.check_sends(&name, &keys)?;
     }
-    let (headers, properties) = (checked.summary.headers, message.properties);
+    let headers = checked.summary.headers;
+    let properties = message.properties;
     let routable = Routable { routing_keys: &keys, headers, properties };
     let is_preview = context.hooks.is_transactional();
     let mut screening = Screening { is_preview, ..Screening::default() };
@@ -392,7 +394,8 @@ pub fn route_deferred_at<B: Broker>(
     let mut scratch = client.take_scratch(broker);
     let name = String::from_utf8_lossy(stored.exchange());
     let keys = stored.routing_keys();
-    let (routable, routed) = (Routable::from_record(stored, &keys), &mut scratch.routed);
+    let routable = Routable::from_record(stored, &keys);
+    let routed = &mut scratch.routed;
     let pass = |exchange: &Exchange| broker.screen(exchange, record, &mut screening);
     let topology = broker.topology();
     let vhost = topology.vhost(&client.vhost);

@@ -231,7 +231,8 @@ impl StreamPublisher {
     #[inline]
     fn sections_of<'a>(&'a mut self, message: &StreamMessage<'a>) -> Sections<'a> {
         let Some(entry) = self.sequence else { return message.sections };
-        let (index, is_last) = (message.index.into(), message.index + 1 == message.count);
+        let index = message.index.into();
+        let is_last = message.index + 1 == message.count;
         self.sections.clear();
         Sequence { index, is_last, ..entry }.write_section(&mut self.sections);
         self.sections.extend_from_slice(message.sections.as_bytes());

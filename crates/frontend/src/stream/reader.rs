@@ -217,7 +217,8 @@ impl StreamReader {
         broker: &mut impl Broker,
     ) -> Option<ReaderEvent> {
         use MemberTurn::{Activating, Active, Deactivating, Inactive};
-        let (member, before) = (self.id(), self.turn?);
+        let member = self.id();
+        let before = self.turn?;
         let (after, event) = match (notice, before) {
             (MemberNotice::Activate, Inactive | Deactivating) => {
                 (Activating, Some(ReaderEvent::Activated))

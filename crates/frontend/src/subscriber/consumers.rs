@@ -103,14 +103,13 @@ impl Consumers {
     /// Creates an empty table.
     #[must_use]
     pub fn new(config: Arc<ConnectionSettings>, role: Role) -> Self {
-        let (by_id, deadline) = Default::default();
         Self {
             config,
             role,
             hears_cancels: false,
             names_failures: false,
-            by_id,
-            deadline,
+            by_id: SmallMap::default(),
+            deadline: DeliveryDeadline::default(),
             memberships: None,
         }
     }

@@ -107,23 +107,22 @@ impl CreditSubscriber {
     ) -> Result<(Self, Call), ErrorReply> {
         let (consumer, spec) = subscription.validate(key, 0, Pacing::Credit, cx)?;
         cx.stats.evict_deleted_queues(cx.broker);
-        let (id, queue) = (consumer.id, consumer.queue);
+        let id = consumer.id;
+        let queue = consumer.queue;
         let kind = cx.broker.topology().queue_by_id(queue).map_or(QueueKind::Classic, |it| it.kind);
         let mut subscriber = Subscriber::new(key, 0);
         subscriber.await_answer(Pending::Subscribe(Box::new(consumer)));
-        let (limit, n_voided, n_flows) = Default::default();
-        let (is_draining, echo_since, is_active) = Default::default();
         let new = Self {
             subscriber,
             id,
             queue,
             kind,
-            limit,
-            n_voided,
-            n_flows,
-            is_draining,
-            echo_since,
-            is_active,
+            limit: 0,
+            n_voided: 0,
+            n_flows: 0,
+            is_draining: false,
+            echo_since: None,
+            is_active: None,
         };
         Ok((new, Call::Consume { queue, spec }))
     }
@@ -238,15 +237,16 @@ impl CreditSubscriber {
             if self.kind == QueueKind::Stream {
                 return Err(AmendError::Stream.into());
             }
-            let (key, Modification { reason, delay_ms, headers }) =
-                (self.subscriber.key, modification);
+            let key = self.subscriber.key;
+            let Modification { reason, delay_ms, headers } = modification;
             let amendment = Amendment {
                 annotation: Annotation { reason, delay_ms },
                 headers: reserved::permitted_headers(headers, cx.client, cx.broker),
                 author: Some((key, self.id)),
             };
             amendment.check()?;
-            let (queue, position) = (self.queue, delivered.seq);
+            let queue = self.queue;
+            let position = delivered.seq;
             cx.broker.call(key, Call::Amend { queue, position, amendment });
         }
         self.subscriber.settle(Tags::One(tag), how, cx).map_err(|_| ModifyError::UnknownTag)

@@ -574,7 +574,8 @@ impl Outstanding {
         cx: &mut SubscribeContext<'_, B>,
     ) -> Vec<DetachedLock> {
         let Some(base) = self.lock_base() else { unreachable!("the deliveries are no locks") };
-        let (mut runs, mut locks) = (Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut locks = Vec::new();
         self.unacked.take_all(|run| runs.push(run));
         for run in runs {
             let untimed_end = match run.value.deadline {

@@ -45,8 +45,11 @@ pub(super) struct Receipts {
 
 impl Receipts {
     pub(super) fn new(random: [u8; 16]) -> Self {
-        let (annotations, staged) = Default::default();
-        Self { key: u128::from_le_bytes(random) as u64, annotations, staged }
+        Self {
+            key: u128::from_le_bytes(random) as u64,
+            annotations: BTreeMap::new(),
+            staged: BTreeMap::new(),
+        }
     }
 
     /// Returns the properties of the delivery `tag`, with its receipt.
@@ -113,7 +116,8 @@ pub(super) fn are_requested<B: Broker>(
     broker: &B,
 ) -> Result<bool, BrokerError> {
     let Some(value) = arguments.get(RECEIPTS_ARGUMENT) else { return Ok(false) };
-    let (argument, resource) = (Arc::from(RECEIPTS_ARGUMENT), queue.resource());
+    let argument = Arc::from(RECEIPTS_ARGUMENT);
+    let resource = queue.resource();
     let error = match value.as_bool() {
         None => {
             let reason = format!("\"expected boolean, got {}\"", value.kind().name()).into();

@@ -125,7 +125,8 @@ fn send_with_offsets<'b>(
     first_tag: u64,
     sink: &mut impl DeliverySink<'b>,
 ) -> MessageCounters {
-    let (mut with_offset, mut offset) = (OffsetProperties::default(), delivery.first_seq.index());
+    let mut with_offset = OffsetProperties::default();
+    let mut offset = delivery.first_seq.index();
     let counted = for_each(delivery, first_tag, |message| {
         let message = Outgoing { redelivered: delivery.redelivered, ..message };
         let properties = with_offset.put(message.properties, offset);

@@ -193,7 +193,8 @@ impl Visibility {
         input: Input,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Vec<Run<Delivered>> {
-        let (timer, mut late) = (cx.consumers.deadline(), Vec::new());
+        let timer = cx.consumers.deadline();
+        let mut late = Vec::new();
         // The queue, the rest and the last late tag of each late consumer.
         let mut rests = BTreeMap::new();
         for due in self.deadlines.iter() {

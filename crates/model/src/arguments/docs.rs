@@ -118,7 +118,8 @@ fn with_table(
     rows.sort_by_key(|cells| cells[0].replace('`', ""));
     let lines: Vec<_> = rows.iter().map(|cells| format!("| {} |", cells.join(" | "))).collect();
     let rule = "|---".repeat(header.split('|').count());
-    let (begin, end) = (format!("<!-- generated: {section} -->"), "<!-- end generated -->");
+    let begin = format!("<!-- generated: {section} -->");
+    let end = "<!-- end generated -->";
     let (before, rest) = page.split_once(&begin).expect("the page has the section's marker");
     let (_, after) = rest.split_once(end).expect("the section has an end marker");
     format!("{before}{begin}\n| {header} |\n{rule}|\n{}\n{end}{after}", lines.join("\n"))

@@ -78,7 +78,8 @@ pub(crate) fn compare_table_value(
     current: &Table,
     received: &Table,
 ) -> Result<(), BrokerError> {
-    let (current, received) = (current.get(argument), received.get(argument));
+    let current = current.get(argument);
+    let received = received.get(argument);
     match (current, received) {
         (None, None) => Ok(()),
         (Some(current), Some(received)) if same_value(current, received) => Ok(()),
@@ -98,7 +99,8 @@ pub(crate) fn compare_flag(
     if current == received {
         return Ok(());
     }
-    let (received, current) = (Compared::flag(received), Compared::flag(current));
+    let received = Compared::flag(received);
+    let current = Compared::flag(current);
     differs(argument, resource, Some(received), Some(current))
 }
 
@@ -112,7 +114,8 @@ pub(crate) fn compare_name(
     if current == received {
         return Ok(());
     }
-    let (received, current) = (Compared::word(received), Compared::word(current));
+    let received = Compared::word(received);
+    let current = Compared::word(current);
     differs(argument, resource, Some(received), Some(current))
 }
 

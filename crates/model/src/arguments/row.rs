@@ -103,8 +103,14 @@ impl Row {
         allowed: Allowed,
         expected: &'static str,
     ) -> Self {
-        let (operator, since_level_1) = (false, false);
-        self.policy = Some(PolicyKey { name, kinds, allowed, expected, operator, since_level_1 });
+        self.policy = Some(PolicyKey {
+            name,
+            kinds,
+            allowed,
+            expected,
+            operator: false,
+            since_level_1: false,
+        });
         self
     }
 

@@ -111,8 +111,8 @@ pub(crate) fn check_stream_sizes(arguments: &Table) -> Result<(), BrokerError> {
     let error = |text: &str, row: &Row| {
         Err(BrokerError::Validation(format!("{text} for {}", row.name()).into()))
     };
-    let (segment, filter) =
-        (&table::STREAM_MAX_SEGMENT_SIZE_BYTES, &table::STREAM_FILTER_SIZE_BYTES);
+    let segment = &table::STREAM_MAX_SEGMENT_SIZE_BYTES;
+    let filter = &table::STREAM_FILTER_SIZE_BYTES;
     if size(segment).is_some_and(|n| n > STREAM_SEGMENT_BYTES_MAX) {
         return error("Exceeded max value", segment);
     }

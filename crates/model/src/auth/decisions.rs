@@ -103,7 +103,8 @@ impl User {
     /// Creates a user whose permissions `authorizer` decides. Each login needs its own.
     #[must_use]
     pub fn with_authorizer(subject: Subject, authorizer: Arc<dyn Authorizer>) -> Self {
-        let (name, tags) = (Arc::clone(&subject.name), subject.tags.clone());
+        let name = Arc::clone(&subject.name);
+        let tags = subject.tags.clone();
         let decisions = Decisions { subject, authorizer, state: Mutex::default() };
         Self::from_token(name, tags, Grant::delegated(decisions))
     }
@@ -142,7 +143,8 @@ impl Decisions {
         if state.undecided.is_empty() {
             return None;
         }
-        let (checks, mut decided) = (take(&mut state.undecided), take(&mut state.current));
+        let checks = take(&mut state.undecided);
+        let mut decided = take(&mut state.current);
         let this = Arc::clone(self);
         Some(Box::pin(async move {
             let mut outcome = Ok(false);

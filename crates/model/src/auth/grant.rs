@@ -38,7 +38,8 @@ impl Grant {
         scopes: impl IntoIterator<Item = &'a str>,
         expires_at: Option<Timestamp>,
     ) -> (Self, Vec<Arc<str>>) {
-        let (mut grant, mut tags) = (Self { expires_at, ..Self::default() }, Vec::new());
+        let mut grant = Self { expires_at, ..Self::default() };
+        let mut tags = Vec::new();
         for scope in scopes {
             grant.text.push_str(scope);
             grant.text.push(' ');
@@ -129,7 +130,8 @@ impl Scope {
             _ => return None,
         };
         let mut parts = rest.splitn(3, '/');
-        let (vhost, name) = (parts.next()?, parts.next()?);
+        let vhost = parts.next()?;
+        let name = parts.next()?;
         let key = parts.next().map(Glob::parse);
         Some(Self { permission, vhost: Glob::parse(vhost), name: Glob::parse(name), key })
     }

@@ -59,18 +59,31 @@ impl User {
     #[must_use]
     pub fn operator() -> Self {
         let tags = vec!["administrator".into()];
-        let (max_connections, max_channels) = (None, None);
         let name = OPERATOR.into();
-        let (operator, grant) = (true, None);
-        Self { name, password: None, tags, max_connections, max_channels, operator, grant }
+        Self {
+            name,
+            password: None,
+            tags,
+            max_connections: None,
+            max_channels: None,
+            operator: true,
+            grant: None,
+        }
     }
 
     /// Creates the user of a token login.
     #[must_use]
     pub fn from_token(name: Arc<str>, tags: Vec<Arc<str>>, grant: Grant) -> Self {
-        let (max_connections, max_channels) = (None, None);
-        let (operator, grant) = (false, Some(Arc::new(grant)));
-        Self { name, password: None, tags, max_connections, max_channels, operator, grant }
+        let grant = Some(Arc::new(grant));
+        Self {
+            name,
+            password: None,
+            tags,
+            max_connections: None,
+            max_channels: None,
+            operator: false,
+            grant,
+        }
     }
 
     /// Returns the expiry time of the user's token on the process clock.

@@ -19,7 +19,8 @@ pub(crate) fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
 
 /// Refuses forwarding that could lose a message, or that would have no effect.
 pub(crate) fn check_arguments(arguments: &Table) -> Result<(), BrokerError> {
-    let (exchange, key) = (FORWARD_EXCHANGE.name(), FORWARD_ROUTING_KEY.name());
+    let exchange = FORWARD_EXCHANGE.name();
+    let key = FORWARD_ROUTING_KEY.name();
     if !arguments.contains_key(exchange) && !arguments.contains_key(key) {
         return Ok(());
     }

@@ -83,7 +83,8 @@ impl Block {
     pub fn write_records(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         put_varint(out, u64::from(span.end - span.start));
         put_varint(out, kept.len() as u64);
-        let (mut at, mut bytes) = (span.start, 0);
+        let mut at = span.start;
+        let mut bytes = 0;
         for part in kept {
             put_varint(out, u64::from(part.start - at));
             put_varint(out, u64::from(part.end - part.start));
@@ -112,9 +113,11 @@ impl Block {
         let n = reader.varint()?;
         let n_parts = reader.count(2)?;
         let mut parts = Vec::with_capacity(n_parts);
-        let (mut end, mut kept) = (0u64, 0u64);
+        let mut end = 0u64;
+        let mut kept = 0u64;
         for at in 0..n_parts {
-            let (gap, len) = (reader.varint()?, reader.varint()?);
+            let gap = reader.varint()?;
+            let len = reader.varint()?;
             if len == 0 || (gap == 0 && at > 0) {
                 return Err(reader.corrupt("empty or adjacent part"));
             }

@@ -41,7 +41,8 @@ impl Selection {
     }
 
     fn set(&mut self, seq: Seq) {
-        let (word, bit) = (self.words.entry(rank(seq) / 64).or_default(), 1 << (rank(seq) % 64));
+        let word = self.words.entry(rank(seq) / 64).or_default();
+        let bit = 1 << (rank(seq) % 64);
         self.len += u64::from(*word & bit == 0);
         *word |= bit;
     }

@@ -140,14 +140,16 @@ impl ArgumentsSpec {
     /// Returns the change of a queue.
     #[must_use]
     pub fn of_queue(queue: &QueueMeta, arguments: Table) -> Self {
-        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        let vhost = Arc::clone(&queue.vhost);
+        let name = Arc::clone(&queue.name);
         Self { vhost, name, kind: ResourceKind::Queue, id: Some(queue.id), arguments }
     }
 
     /// Returns the change of a topic.
     #[must_use]
     pub fn of_topic(topic: &Exchange, arguments: Table) -> Self {
-        let (vhost, name) = (Arc::clone(&topic.vhost), Arc::clone(&topic.name));
+        let vhost = Arc::clone(&topic.vhost);
+        let name = Arc::clone(&topic.name);
         Self { vhost, name, kind: ResourceKind::Exchange, id: None, arguments }
     }
 
@@ -210,7 +212,8 @@ impl PauseSpec {
     /// Returns the command that pauses a queue, or resumes it if `pause` is `None`.
     #[must_use]
     pub fn command(queue: &QueueMeta, pause: Option<Pause>) -> TopologyCommand {
-        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        let vhost = Arc::clone(&queue.vhost);
+        let name = Arc::clone(&queue.name);
         TopologyCommand::SetPause(Box::new(Self { vhost, name, id: queue.id, pause }))
     }
 }

@@ -101,7 +101,8 @@ fn reaches(
         }
         (None, _) => return false,
     };
-    let (message, mut routed) = (Routable::from_record(record, &keys), Routed::new(0));
+    let message = Routable::from_record(record, &keys);
+    let mut routed = Routed::new(0);
     !keys.is_empty()
         && vhost.route(&target.exchange, &message, |_| RouteDecision::Route, &mut routed)
         && vhost.routed(&routed).any(|queue| queues.contains(&&*queue.name))

@@ -60,8 +60,8 @@ impl ClientInfo<'_> {
     }
 
     fn put_endpoints(&self, protocol: &str, headers: &mut TableWriter<'_>) {
-        let ((peer_host, peer_port), (host, _)) =
-            (split_host_port(self.peer), split_host_port(self.local));
+        let (peer_host, peer_port) = split_host_port(self.peer);
+        let (host, _) = split_host_port(self.local);
         headers.string("peer_host", host_term(peer_host));
         headers.long("peer_port", peer_port);
         headers.string("host", host_term(host));

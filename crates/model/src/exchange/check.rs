@@ -177,7 +177,8 @@ fn history_length(arguments: &Table) -> Result<(), BrokerError> {
 
 // rabbitmq: x-consistent-hash, validate
 fn hash_arguments(arguments: &Table) -> Result<(), BrokerError> {
-    let (header, property) = (arguments.get(HASH_HEADER), arguments.get(HASH_PROPERTY));
+    let header = arguments.get(HASH_HEADER);
+    let property = arguments.get(HASH_PROPERTY);
     for (name, value) in [(HASH_HEADER, header), (HASH_PROPERTY, property)] {
         if value.is_some_and(|value| value.as_str().is_none()) {
             return Err(invalid(format!("{name} must be a string")));

@@ -108,8 +108,9 @@ impl ConsistentHashIndex {
     pub(crate) fn add(&mut self, key: &Arc<[u8]>, destination: &Destination, target: Target) {
         let at = self.list.iter().position(|entry| entry.target == target);
         let at = at.unwrap_or_else(|| {
-            let (seed, weights, inverse_weight) = (seed(destination), SmallVec::new(), 0.0);
-            self.list.push(Entry { target, seed, weights, inverse_weight });
+            let seed = seed(destination);
+            let inverse_weight = 0.0;
+            self.list.push(Entry { target, seed, weights: SmallVec::new(), inverse_weight });
             self.list.len() - 1
         });
         if let Some(entry) = self.list.get_mut(at) {

@@ -262,7 +262,8 @@ impl SeenKeys {
     /// page.
     #[must_use]
     pub fn page(&self, before: Stamp, n: usize) -> (Vec<StampedKey>, Option<Stamp>) {
-        let (mut keys, mut next) = (Vec::new(), before);
+        let mut keys = Vec::new();
+        let mut next = before;
         for (n_visited, (stamp, key)) in self.order.range(..(before, [0; 16])).rev().enumerate() {
             // Keys from different nodes can have equal stamps; they stay on one page.
             if n_visited >= n && *stamp != next {

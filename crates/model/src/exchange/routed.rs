@@ -195,7 +195,8 @@ impl Routed {
     }
 
     fn mark(&mut self, exchange: u32) -> bool {
-        let (word, mask) = (exchange as usize / 64, 1 << (exchange % 64));
+        let word = exchange as usize / 64;
+        let mask = 1 << (exchange % 64);
         if self.seen.len() <= word {
             self.seen.resize(word + 1, 0);
         }

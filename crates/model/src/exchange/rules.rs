@@ -300,7 +300,8 @@ impl<'a> RuleInput<'a> {
     #[inline]
     #[must_use]
     pub fn of_record(record: &Record<'a>, now: Timestamp) -> Self {
-        let (body, sections) = (record.body().bytes(), record.sections());
+        let body = record.body().bytes();
+        let sections = record.sections();
         Self { properties: record.properties(), body, sections, now }
     }
 

@@ -73,7 +73,8 @@ impl ExchangeState {
     /// [`Self::admit`].
     #[must_use]
     pub fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
-        let (seen, headers) = (self.seen.as_ref()?, Properties::new(properties).headers());
+        let seen = self.seen.as_ref()?;
+        let headers = Properties::new(properties).headers();
         let is_held = self.delays && delay_of(headers).is_some();
         if is_held { None } else { seen.candidate(Properties::new(properties), now) }
     }

@@ -81,7 +81,8 @@ impl TargetSet {
         }
         let Some(position) = self.position(target) else { return };
         self.list.swap_remove(position);
-        let (moved, len) = (self.list.get(position).copied(), self.list.len());
+        let moved = self.list.get(position).copied();
+        let len = self.list.len();
         if len < LINEAR_MAX {
             return;
         }

@@ -81,8 +81,13 @@ impl Default for TopicIndex {
         let mut nodes = Slab::default();
         nodes.insert(Node::new(NONE, Step::Root, NONE));
         let exact = DirectIndex::default();
-        let (edges, words, hashes) = (HashMap::default(), Words::default(), Slab::default());
-        Self { exact, nodes, edges, words, hashes }
+        Self {
+            exact,
+            nodes,
+            edges: HashMap::default(),
+            words: Words::default(),
+            hashes: Slab::default(),
+        }
     }
 }
 

@@ -40,7 +40,9 @@ impl TopologyCommand {
         match inner_mut(&mut command) {
             Command::DeclareExchange(declare) => declare.convert_from_legacy(),
             Command::PutParameter { vhost, component, name, value } if is_owned(component) => {
-                let (vhost, component, name) = (vhost.clone(), component.clone(), name.clone());
+                let vhost = vhost.clone();
+                let component = component.clone();
+                let name = name.clone();
                 let (value, ownership) = owner::read(value);
                 let put = Self::put_parameter(vhost, component, name, value, ownership);
                 return command.actor().into_iter().fold(put, Self::by);

@@ -91,7 +91,8 @@ impl Schedule {
         let section = sections.get(SectionKind::SCHEDULE);
         let content = section.filter(|it| it.version == SCHEDULE_VERSION)?.content;
         let (due, id) = content.split_first_chunk()?;
-        let (due, id) = (u64::from_le_bytes(*due), u64::from_le_bytes(id.try_into().ok()?));
+        let due = u64::from_le_bytes(*due);
+        let id = u64::from_le_bytes(id.try_into().ok()?);
         Some(Self { due: Timestamp(due), id })
     }
 

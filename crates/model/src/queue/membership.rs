@@ -37,8 +37,8 @@ pub fn group_argument(
 ) -> Result<Option<Reference>, BrokerError> {
     let Some(value) = arguments.get(GROUP_ARGUMENT) else { return Ok(None) };
     if kind != QueueKind::Stream {
-        let (argument, resource) = (GROUP_ARGUMENT.into(), queue.clone());
-        let error = ArgumentError::NotForType { argument, resource, kind };
+        let argument = GROUP_ARGUMENT.into();
+        let error = ArgumentError::NotForType { argument, resource: queue.clone(), kind };
         return Err(BrokerError::InvalidArgument(Box::new(error)));
     }
     let Some(name) = value.as_str().filter(|name| is_valid_reference(name)) else {

@@ -108,7 +108,8 @@ impl<'a> Sections<'a> {
     /// # Errors
     /// They are malformed, or those that are carried are too large.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, SectionError> {
-        let (mut rest, mut before) = (bytes, None);
+        let mut rest = bytes;
+        let mut before = None;
         while !rest.is_empty() {
             let next = split_first(rest).filter(|(section, _)| Some(section.kind) > before);
             let (section, after) = next.ok_or(SectionError::Malformed)?;

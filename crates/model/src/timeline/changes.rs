@@ -132,7 +132,9 @@ impl AppliedChange<'_> {
                 ("user.updated", None, user, describe_limit(limit, *value))
             }
             Command::SetPermission(it) => {
-                let (configure, write, read) = (&it.configure, &it.write, &it.read);
+                let configure = &it.configure;
+                let write = &it.write;
+                let read = &it.read;
                 let detail = format!("configure '{configure}', write '{write}', read '{read}'");
                 ("permission.set", Some(&it.vhost), &it.user, detail)
             }
@@ -140,7 +142,9 @@ impl AppliedChange<'_> {
                 ("permission.cleared", Some(vhost), user, String::new())
             }
             Command::SetTopicPermission(it) => {
-                let (exchange, write, read) = (&it.exchange, &it.write, &it.read);
+                let exchange = &it.exchange;
+                let write = &it.write;
+                let read = &it.read;
                 let detail = format!("exchange '{exchange}', write '{write}', read '{read}'");
                 ("topic_permission.set", Some(&it.vhost), &it.user, detail)
             }
@@ -196,7 +200,8 @@ fn describe_limit(name: &str, value: Option<u64>) -> String {
 }
 
 fn describe_policy(spec: &PolicySpec) -> String {
-    let (definition, target) = (describe_fields(&spec.definition), spec.apply_to.name());
+    let definition = describe_fields(&spec.definition);
+    let target = spec.apply_to.name();
     format!("{definition} for {target} matching '{}', priority {}", spec.pattern, spec.priority)
 }
 

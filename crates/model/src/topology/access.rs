@@ -51,8 +51,13 @@ impl Topology {
                 false
             }
             (Some(decisions), _) => {
-                let (vhost, kind, name) = (vhost.into(), resource.kind(), name.into());
-                decisions.allows(AccessCheck::Resource { vhost, kind, name, permission })
+                let kind = resource.kind();
+                decisions.allows(AccessCheck::Resource {
+                    vhost: vhost.into(),
+                    kind,
+                    name: name.into(),
+                    permission,
+                })
             }
             (None, Some(grant)) => grant.allows(permission, vhost, name),
             (None, None) => {
@@ -63,8 +68,8 @@ impl Topology {
         if allowed {
             return Ok(());
         }
-        let (kind, vhost) = (resource.kind(), vhost.into());
-        let resource = ResourceName { kind, vhost, name: name.into() };
+        let kind = resource.kind();
+        let resource = ResourceName { kind, vhost: vhost.into(), name: name.into() };
         Err(BrokerError::AccessRefused { permission, resource, user: user.name.clone() })
     }
 
@@ -109,9 +114,14 @@ impl Topology {
         let topic = String::from_utf8_lossy(key);
         let allowed = match (user.decisions(), &user.grant, record) {
             (Some(decisions), ..) => {
-                let (vhost, exchange) = (Arc::clone(vhost.name()), exchange.into());
+                let vhost = Arc::clone(vhost.name());
                 let key = Arc::from(&*topic);
-                decisions.allows(AccessCheck::Topic { vhost, exchange, key, permission })
+                decisions.allows(AccessCheck::Topic {
+                    vhost,
+                    exchange: exchange.into(),
+                    key,
+                    permission,
+                })
             }
             (None, Some(grant), _) => grant.allows_key(permission, vhost.name(), exchange, &topic),
             (None, None, Some(record)) => record.allows(permission, &topic, client_id),
@@ -144,8 +154,7 @@ impl Topology {
         if enters {
             return Ok(());
         }
-        let (vhost, user) = (vhost.into(), user.name.clone());
-        Err(BrokerError::VhostAccessRefused { vhost, user })
+        Err(BrokerError::VhostAccessRefused { vhost: vhost.into(), user: user.name.clone() })
     }
 
     /// Runs the checks of an active `queue.declare` that precede the command: the name, configure

@@ -261,7 +261,8 @@ impl Vhost {
     /// deleted exchanges.
     // rabbitmq: exchange auto_delete
     pub(super) fn collect_unused(&mut self, exchange: u32, changes: &mut Changes) -> u64 {
-        let (mut candidates, mut n) = (vec![exchange], 0);
+        let mut candidates = vec![exchange];
+        let mut n = 0;
         while let Some(exchange) = candidates.pop() {
             let unused = |entry: &super::vhost::ExchangeEntry| {
                 entry.meta.auto_delete && entry.outgoing.is_empty()

@@ -230,7 +230,8 @@ impl Topology {
             });
         }
         if let Some(spec) = command.arguments_spec() {
-            let (added, freed) = (footprint::object(&spec.arguments), self.replaced_bytes(spec)?);
+            let added = footprint::object(&spec.arguments);
+            let freed = self.replaced_bytes(spec)?;
             return Some(Claim { used: self.vhost(&spec.vhost)?.object_bytes, added, freed });
         }
         let (vhost, added) = match command.basic()?.inner() {

@@ -6,7 +6,8 @@ impl Topology {
     /// Captures the current state and returns a closure that builds the clone. The closure does not
     /// need the original, so the caller can release its lock first.
     pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
-        let (config, capacity) = (self.config.clone(), self.capacity);
+        let config = self.config.clone();
+        let capacity = self.capacity;
         let rule_reader = self.rule_reader;
         let relaxes_redeclares = self.relaxes_redeclares;
         let mut commands = self.snapshot();

@@ -176,7 +176,8 @@ impl Topology {
         command: &Command,
         dialects: Dialects,
     ) -> Result<Option<Applied>, BrokerError> {
-        let (mirrored, command) = (command.mirrored(), command.inner());
+        let mirrored = command.mirrored();
+        let command = command.inner();
         if mirrored.is_some_and(|queue| queue.is_some() || self.lacks_backing_queue(command)) {
             // The queue or exchange was admitted when it was declared.
             return Ok(None);
@@ -508,7 +509,8 @@ impl Change {
     #[must_use]
     pub fn follow_up_command(&self) -> Option<Command> {
         let Self::ExchangeUnused(exchange) = self else { return None };
-        let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
+        let vhost = exchange.vhost.clone();
+        let name = exchange.name.clone();
         Some(Command::CollectExchange { vhost, name })
     }
 }

@@ -79,8 +79,8 @@ impl Vhost {
     fn deletion_within(&self, name: &str, depth: usize) -> Option<Command> {
         let entry = self.exchanges.get(name).filter(|entry| entry.meta.auto_delete)?;
         if entry.unused {
-            let (vhost, name) = (Arc::clone(self.name()), Arc::clone(&entry.meta.name));
-            return Some(Command::CollectExchange { vhost, name });
+            let vhost = Arc::clone(self.name());
+            return Some(Command::CollectExchange { vhost, name: Arc::clone(&entry.meta.name) });
         }
         let mut next = None;
         for binding in self.bindings_from(name) {

@@ -166,7 +166,8 @@ fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<()
     let basic = ExchangeType::parse(&declare.kind).map(|it| it.kind_with(&declare.arguments));
     let received = basic.map_or(&*declare.kind, |kind| kind.name());
     // rabbitmq: a type is an atom, so it gets its own quotes if it contains a dash
-    let (current, received) = (term::atom(exchange.kind.name()), term::atom(received));
+    let current = term::atom(exchange.kind.name());
+    let received = term::atom(received);
     compare_name("type", &resource, &current, &received)?;
     compare_flag("durable", &resource, exchange.durable, declare.durable)?;
     compare_flag("auto_delete", &resource, exchange.auto_delete, declare.auto_delete)?;
@@ -176,9 +177,11 @@ fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<()
 
 /// Compares the parts of a declare that Raft apply cannot, because release 0.1.0 does not.
 fn check_declared_type(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
-    let (current, received) = (exchange.type_name(), &*declare.kind);
+    let current = exchange.type_name();
+    let received = &*declare.kind;
     if current == rules::TYPE || received == rules::TYPE {
-        let (resource, arguments) = (exchange.resource(), &exchange.arguments);
+        let resource = exchange.resource();
+        let arguments = &exchange.arguments;
         compare_name("type", &resource, &term::atom(current), &term::atom(received))?;
         return compare_table_value(rules::DEDUPLICATION, &resource, arguments, &declare.arguments);
     }

@@ -54,7 +54,8 @@ impl Topology {
     pub(super) fn snapshot_link_progress(&self) -> impl Iterator<Item = TopologyCommand> {
         let of_parameters = self.vhosts.values().flat_map(|vhost| {
             vhost.parameters.iter().filter_map(|(key, link)| {
-                let (vhost, (component, name)) = (Arc::clone(vhost.name()), key.clone());
+                let vhost = Arc::clone(vhost.name());
+                let (component, name) = key.clone();
                 Some((ProgressKey::Parameter { vhost, component, name }, link.progress.clone()?))
             })
         });

@@ -80,7 +80,8 @@ impl Topology {
         spec: &LinkSpec,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        let (value, ownership) = (spec.value.clone(), Some(spec.ownership.clone()));
+        let value = spec.value.clone();
+        let ownership = Some(spec.ownership.clone());
         let link = LinkParameter { value, ownership, progress: None };
         self.store_link(&spec.vhost, &spec.component, &spec.name, link, changes)
     }

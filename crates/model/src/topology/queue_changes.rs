@@ -251,7 +251,8 @@ impl Vhost {
                 queue: Some(kind),
             };
             if check::binding(source, wanted).is_err() {
-                let (exchange, kind) = (&binding.source, kind.name());
+                let exchange = &binding.source;
+                let kind = kind.name();
                 let reason = format!("exchange '{exchange}' cannot be bound to a {kind} queue");
                 return Err(refusal(queue, reason));
             }

@@ -135,7 +135,8 @@ pub(super) fn settings_of(queue: &QueueMeta) -> QueueSettings {
         let delays_for = Some(exchange.into());
         return QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
     }
-    let (policy, operator) = (queue.policy.as_deref(), queue.operator_policy.as_deref());
+    let policy = queue.policy.as_deref();
+    let operator = queue.operator_policy.as_deref();
     let policies = merge::Policies { policy, operator };
     let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
     let sources = merge::Sources { kind: queue.kind, arguments: &queue.arguments, policies };
@@ -205,7 +206,8 @@ impl Topology {
         match declare.arguments.get(DEAD_LETTER_EXCHANGE) {
             None | Some(Value::LongString(_)) => Ok(Examined::Absent),
             Some(other) => {
-                let (kind, resource) = (other.kind(), declare.resource());
+                let kind = other.kind();
+                let resource = declare.resource();
                 let error = ArgumentError::wrong_type(kind, DEAD_LETTER_EXCHANGE, resource);
                 Err(BrokerError::InvalidArgument(Box::new(error)))
             }
@@ -352,7 +354,8 @@ impl Topology {
         let owned = self.owned.get(&connection).filter(|all| all.len() > OWNED_QUEUES_PER_STEP)?;
         let step = owned.iter().take(OWNED_QUEUES_PER_STEP);
         let step: Vec<_> = step.map(|(id, queue)| (*id, queue.clone())).collect();
-        let (outcome, mut changes) = (Outcome::Deleted { existed: true }, Changes::default());
+        let outcome = Outcome::Deleted { existed: true };
+        let mut changes = Changes::default();
         for (id, OwnedQueue { vhost, name }) in step {
             // The vhost exists: deleting it would have disowned the queue.
             let _ = self.delete_queue(&vhost, &name, Some(id), &mut changes);

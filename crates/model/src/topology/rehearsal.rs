@@ -182,7 +182,8 @@ impl Rehearsal {
             Work::Edit(ranking, wanted, subjects) => {
                 // An invalid policy is refused when it is submitted or applied.
                 let Some(edit) = wanted.compile(ranking) else { return Ok(()) };
-                let (mut subjects, mut choices) = (subjects.clone(), HashMap::new());
+                let mut subjects = subjects.clone();
+                let mut choices = HashMap::new();
                 ranking.retain_unrehearsed(&edit, &mut subjects);
                 let mut timer = self.start(bound);
                 for (subject, current) in subjects {

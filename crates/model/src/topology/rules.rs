@@ -104,7 +104,8 @@ impl Vhost {
             if let Some(queue) = slot.and_then(|slot| letters_of(&self.queues.at(slot)?.meta))
                 && session::id_of(&copy.properties).is_none()
             {
-                let (properties, sections) = (&copy.properties[..], copy.sections.view());
+                let properties = &copy.properties[..];
+                let sections = copy.sections.view();
                 let changed = RuleInput { properties, sections, body: &[], now: input.now };
                 *copy = RuleCopy::dead_letter(queue, &changed, &reason());
             }

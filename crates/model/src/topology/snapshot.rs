@@ -126,8 +126,11 @@ impl Vhost {
         out.extend(self.policies().map(|it| put_policy(it, Command::PutPolicy)));
         out.extend(self.operator_policies().map(|it| put_policy(it, Command::PutOperatorPolicy)));
         for ((component, name), link) in &self.parameters {
-            let (vhost, component, name) = (self.name().clone(), component.clone(), name.clone());
-            let (value, ownership) = (link.value.clone(), link.ownership.clone());
+            let vhost = self.name().clone();
+            let component = component.clone();
+            let name = name.clone();
+            let value = link.value.clone();
+            let ownership = link.ownership.clone();
             out.push(TopologyCommand::put_parameter(vhost, component, name, value, ownership));
         }
     }

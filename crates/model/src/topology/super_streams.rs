@@ -208,8 +208,11 @@ impl Topology {
         let mut seen = HashSet::new();
         let streams = partitions.ok_or_else(missing)?.into_iter().map(|partition| partition.stream);
         let streams = streams.filter(|stream| seen.insert(stream.id)).collect();
-        let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
-        let exchange = Command::DeleteExchange { vhost, name, if_unused: false };
+        let exchange = Command::DeleteExchange {
+            vhost: Arc::clone(vhost),
+            name: Arc::clone(name),
+            if_unused: false,
+        };
         Ok(SuperStreamDeletion { streams, exchange })
     }
 

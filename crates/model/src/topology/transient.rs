@@ -62,7 +62,8 @@ impl Applied {
         command: &Command,
     ) -> Option<(Command, Vec<BindingSpec>)> {
         let Command::CollectExchange { name, .. } = command.inner() else { return None };
-        let (mut declare, mut bindings) = (None, Vec::new());
+        let mut declare = None;
+        let mut bindings = Vec::new();
         for change in &self.changes {
             match change {
                 Change::ExchangeRemoved(it) if it.name == *name => {
@@ -93,7 +94,8 @@ impl Applied {
                     out.push(declare_exchange(exchange));
                 }
                 Change::ExchangeRemoved(exchange) if !exchange.durable => {
-                    let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
+                    let vhost = exchange.vhost.clone();
+                    let name = exchange.name.clone();
                     // An auto-deleted exchange stays on a peer where it has gained a binding in the
                     // meantime.
                     let if_unused = !matches!(command.inner(), Command::DeleteExchange { name: meant, .. } if *meant == name);
@@ -103,7 +105,8 @@ impl Applied {
                     out.push(declare(queue));
                 }
                 Change::QueueRemoved(queue) if !queue.durable && own(queue) => {
-                    let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
+                    let vhost = queue.vhost.clone();
+                    let name = queue.name.clone();
                     out.push(Command::DeleteQueue { vhost, name, id: Some(queue.id) });
                 }
                 _ => {}

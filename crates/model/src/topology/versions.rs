@@ -157,7 +157,8 @@ impl RouteDependencies {
         let mut all = Self::default();
         let visited = (0..).map_while(|position| routed.visited(position));
         for entry in visited.filter_map(|slot| vhost.exchanges.at(slot)) {
-            let (vhost, name) = (vhost.name(), &entry.meta.name);
+            let vhost = vhost.name();
+            let name = &entry.meta.name;
             let own = exchange_slot(vhost, name);
             let of_key = matches_exactly(entry).then(|| key_slot(vhost, name, key));
             // A missing alternate exchange is not visited, but may be declared later.

@@ -42,7 +42,8 @@ impl LinkId {
         };
         let option = if self.vhost.starts_with('-') { "--vhost=" } else { "-p " };
         let separator = if name.starts_with('-') { "-- " } else { "" };
-        let (vhost, name) = (shell_word(&self.vhost), shell_word(name));
+        let vhost = shell_word(&self.vhost);
+        let name = shell_word(name);
         format!(
             "it was restored from a backup, stored by leveret 0.1.0 or imported stopped, and may be \
              running elsewhere; to start it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"

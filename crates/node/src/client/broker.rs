@@ -446,6 +446,7 @@ fn block_of(record: &NewRecord<'_>, sections: &SectionsBuf) -> Block {
 fn log_channel_error(exception: &ChannelException<'_>) {
     // The task's span names the connection, but gets the user and vhost only after a turn.
     let ChannelException { user, vhost, channel, method, reply } = *exception;
-    let (code, reason) = (reply.code.0, reply.text.as_str());
+    let code = reply.code.0;
+    let reason = reply.text.as_str();
     tracing::warn!(user, vhost, channel, method, code, reason, "channel error");
 }

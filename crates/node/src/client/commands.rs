@@ -95,7 +95,8 @@ impl ClientCommands {
             None => command,
         };
         if let Some(queue) = self.applier.transient().remote_transient_queue(&command) {
-            let (command, me) = (Box::new(command), self.me.clone());
+            let command = Box::new(command);
+            let me = self.me.clone();
             let reply = Arc::new(move |proposed, now| reply(&*me.upgrade()?, proposed, now));
             let kind = RequestKind::Apply { channel, command, reply };
             self.origin
@@ -106,8 +107,10 @@ impl ClientCommands {
         let reply_later = reply.clone();
         // A transient exchange's declare is applied later if it has to wait for a deletion.
         let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
-        let (last_sent, client) = (self.acks.last_sent(), handle);
-        let (me, handle) = (self.me.clone(), Arc::clone(handle));
+        let last_sent = self.acks.last_sent();
+        let client = handle;
+        let me = self.me.clone();
+        let handle = Arc::clone(handle);
         let later = Box::new(move |proposed: ProposalResult| {
             if let Some(this) = me.upgrade()
                 && let Some(answer) = reply_later(&this, proposed, now)
@@ -161,7 +164,8 @@ impl ClientCommands {
         }
         // rabbitmq: deleting a stream reports 0 messages
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
-        let (command, id) = (delete_command(meta), meta.id);
+        let command = delete_command(meta);
+        let id = meta.id;
         let is_marked = (if_unused || if_empty) && self.peers.leads(id);
         self.propose_for_client(handle, channel, command, now, move |this, proposed, now| {
             if is_marked && proposed.is_err() {
@@ -206,9 +210,11 @@ impl ClientCommands {
         if let Some(error) = self.origin.requests().no_leader_error(queue.id) {
             return Some(Answer::Declared(Err(error)));
         }
-        let (id, handle) = (queue.id, Arc::clone(handle));
+        let id = queue.id;
         let kind = RequestKind::Declare { channel, queue, declare: Arc::clone(declare) };
-        self.origin.requests().send(PendingRequest { queue: id, handle, kind }, now);
+        self.origin
+            .requests()
+            .send(PendingRequest { queue: id, handle: Arc::clone(handle), kind }, now);
         None
     }
 
@@ -235,7 +241,9 @@ impl ClientCommands {
         (if_unused, if_empty): (bool, bool),
         now: Timestamp,
     ) {
-        let (me, client, queue) = (self.me.clone(), Arc::clone(handle), Arc::clone(meta));
+        let me = self.me.clone();
+        let client = Arc::clone(handle);
+        let queue = Arc::clone(meta);
         let then = Box::new(move |counts, now| {
             me.upgrade()?.delete_with_counts(
                 &client,

@@ -42,7 +42,8 @@ impl ConfirmSampler {
         match (&mut self.sample, runs.first()) {
             // The deduplicator confirms its publishes under other tags.
             (None, Some(run)) if run.channel != DEDUP_CHANNEL => {
-                let (channel, tag) = (run.channel, run.first_tag);
+                let channel = run.channel;
+                let tag = run.first_tag;
                 self.sample = Some(Sample { channel, tag, n_queues: 1, at: None });
             }
             (Some(sample), Some(_)) if sample.at.is_none() => {

@@ -55,7 +55,8 @@ pub(super) fn flush_publishes(
     if services.origin.publishes().uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
         settle_anywhere(services, turn, &batch.cell, &settles);
-        let (queue, incoming) = (batch.cell.id, batch.take_incoming());
+        let queue = batch.cell.id;
+        let incoming = batch.take_incoming();
         return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
     // In a cluster the proxy may know these deliveries.

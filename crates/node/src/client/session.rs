@@ -131,7 +131,8 @@ impl<P: Protocol> ClientSession<P> {
             self.note_input(input.len());
             return 0;
         }
-        let (published, backlog_bytes) = (self.published(), self.backlog_bytes);
+        let published = self.published();
+        let backlog_bytes = self.backlog_bytes;
         let is_login_only =
             handshake::is_pending(&self.connection) && !self.services.state.is_current(now);
         let used = self.turn(now, |connection, broker, out| match is_login_only {
@@ -345,7 +346,8 @@ impl<P: Protocol> ClientSession<P> {
     #[cold]
     fn run_errands(&mut self, now: Timestamp) {
         for errand in std::mem::take(&mut self.mail.errands) {
-            let (mut holders, mut n_released) = (Vec::new(), 0);
+            let mut holders = Vec::new();
+            let mut n_released = 0;
             self.turn(now, |connection, broker, out| {
                 connection.visit_subscribers(now, broker, out, |subscriber, cx| match errand {
                     Errand::Survey(survey, _) => holders.extend(subscriber.holders(survey, cx)),
@@ -686,7 +688,8 @@ impl<P: Protocol> ClientSession<P> {
             Watchers { firehose: self.traced.1, traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
-        let (start, protocol) = (self.out.total(), self.handle.other_protocol());
+        let start = self.out.total();
+        let protocol = self.handle.other_protocol();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         // Serve each consumer once, so that the client can process this output while more is
         // encoded.
@@ -762,7 +765,8 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn refresh_report(&mut self, now: Timestamp) {
-        let (services, sent) = (&self.services, self.out.total());
+        let services = &self.services;
+        let sent = self.out.total();
         self.refresh_due = self.handle.refresh(&mut self.connection, sent, now, |before, after| {
             services.stats.publishers().add_connection(before, after, now);
         });

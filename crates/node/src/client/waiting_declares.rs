@@ -90,7 +90,8 @@ impl WaitingDeclares {
     }
 
     fn renew(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        let (peers, now) = (self.state.peers(), turn.now);
+        let peers = self.state.peers();
+        let now = turn.now;
         match peers.route(queue) {
             Route::Here(_) => {
                 if let Some(cell) = self.state.queues().get(queue) {

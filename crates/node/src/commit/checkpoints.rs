@@ -122,7 +122,8 @@ impl Checkpointer {
                 break;
             }
             let n_chunks = batch.chunks.len();
-            let (upto, cell) = (ops.last, &ops.cell);
+            let upto = ops.last;
+            let cell = &ops.cell;
             self.pending.add_checkpoint(batch, &mut written, cell, |queue, bodies| {
                 Some(queue.log_mut().checkpoint_detached(upto, bodies))
             });

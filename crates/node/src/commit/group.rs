@@ -65,7 +65,8 @@ pub(super) struct GroupMember {
 
 impl GroupMember {
     pub(super) fn ops(&self) -> Ops {
-        let (cell, notes) = (Arc::clone(&self.cell), self.notes);
+        let cell = Arc::clone(&self.cell);
+        let notes = self.notes;
         Ops {
             cell,
             generation: self.generation,
@@ -172,8 +173,9 @@ impl SealedGroup {
         if !cell.journal.is_current(appended, Scope::Replica) {
             return Ok(());
         }
-        let (mut replica_chunks, mut relocation, mut repeated) =
-            (Vec::new(), Relocation::Impossible, RepeatedLog::default());
+        let mut replica_chunks = Vec::new();
+        let mut relocation = Relocation::Impossible;
+        let mut repeated = RepeatedLog::default();
         let (last, ticket, op_chunks) = match content {
             Content::Ops(ops) => {
                 let last = ops.last().map(|logged| logged.index).unwrap_or_default();
@@ -199,7 +201,8 @@ impl SealedGroup {
         let unshared = op_chunks.iter().filter(|block| block.bodies.is_none());
         let chunks = unshared.chain(replica_chunks.iter().map(|(_, block)| block));
         self.batch.record_parts.extend(chunks.map(|block| block.bytes.clone()));
-        let (sealed, notes) = (cell.journal.generation(), cell.journal.notes());
+        let sealed = cell.journal.generation();
+        let notes = cell.journal.notes();
         // The queue is not locked, so the replica may have been discarded since the check above.
         let generation = if sealed.covers(appended, Scope::Replica) { sealed } else { appended };
         self.queues.push(GroupMember {
@@ -225,7 +228,8 @@ impl SealedGroup {
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Vec<LoggedChunk>, StoreError> {
         let record = &mut self.batch.record;
-        let (start, spliced_before) = (record.len(), bodies.spliced_bytes());
+        let start = record.len();
+        let spliced_before = bodies.spliced_bytes();
         record.extend_from_slice(&[0; ENTRY_HEAD]);
         let chunks = write_group_to(record, bodies, ops);
         let len = record.len() - start - ENTRY_HEAD;

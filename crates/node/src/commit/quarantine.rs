@@ -58,7 +58,8 @@ impl<'a> QuarantinedReplica<'a> {
     ) -> Result<Self, RecoveryError> {
         let mut queue = {
             let live = found.cell.queue.lock();
-            let (vhost, name) = (Arc::clone(live.vhost()), Arc::clone(live.name()));
+            let vhost = Arc::clone(live.vhost());
+            let name = Arc::clone(live.name());
             Queue::create(live.id(), vhost, name, QueueSettings::default(), BEFORE_ANY_EXPIRY)
         };
         let (mut recovery, _) = found.finish(true)?;
@@ -86,7 +87,8 @@ impl<'a> QuarantinedReplica<'a> {
                             return Some(Err(failed));
                         }
                         (_, error) => {
-                            let (vhost, queue) = (&**self.queue.vhost(), &**self.queue.name());
+                            let vhost = &**self.queue.vhost();
+                            let queue = &**self.queue.name();
                             tracing::error!(vhost, queue, %error, "cannot set a damaged chunk aside");
                             None
                         }

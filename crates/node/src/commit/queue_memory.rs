@@ -152,8 +152,10 @@ impl QueueMemory {
 
     /// Starts whatever frees a member's budget without a further publish.
     fn free_replication_memory(&self) {
-        let (journal, window) = (self.state.journal(), self.window.lock());
-        let (window_bytes, is_over_limit) = (window.bytes, window.is_over_limit());
+        let journal = self.state.journal();
+        let window = self.window.lock();
+        let window_bytes = window.bytes;
+        let is_over_limit = window.is_over_limit();
         drop(window);
         // Replication logs hold their messages until a group retires the window's oldest records.
         if is_over_limit {
@@ -194,7 +196,8 @@ impl QueueMemory {
             };
             let mut queue = cell.queue.lock();
             queue.log_mut().set_memory_limits(limit, Limits::get().letter_bytes_min);
-            let (mut memory_bytes, mut has_shared) = (queue.memory(), false);
+            let mut memory_bytes = queue.memory();
+            let mut has_shared = false;
             // The states and the index of sessions, or the references of a stream, which paging
             // cannot free.
             let mut stored = if queue.requires_session() {
@@ -213,7 +216,8 @@ impl QueueMemory {
             }
             let usage = Usage { memory_bytes, n_obsolete_chunks: queue.log().n_obsolete_chunks() };
             let vhost = Arc::clone(queue.vhost());
-            let (n_scheduled, is_stream) = (queue.log().n_scheduled() as usize, queue.is_stream());
+            let n_scheduled = queue.log().n_scheduled() as usize;
+            let is_stream = queue.is_stream();
             drop(queue);
             // The delayed messages of other queues are not scheduled ones.
             if n_scheduled > 0 && self.schedules_messages(&cell) {

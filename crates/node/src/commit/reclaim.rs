@@ -47,8 +47,11 @@ impl Reclaimer {
     /// Surveys all queues and plans the next steps. Less garbage than one step of the window is
     /// left alone, which includes the head of a queue that is being drained.
     pub(super) fn survey(&self, window: &Mutex<Window>) {
-        let (mut unflushed, mut garbage, mut has_obsolete) = (0, 0, false);
-        let (mut sparse, mut retiring_cost) = (Vec::new(), 0);
+        let mut unflushed = 0;
+        let mut garbage = 0;
+        let mut has_obsolete = false;
+        let mut sparse = Vec::new();
+        let mut retiring_cost = 0;
         for cell in self.state.queues().all() {
             let mut queue = cell.queue.lock();
             let survey = queue.log_mut().survey_disk();
@@ -91,7 +94,8 @@ impl Reclaimer {
         if journal.is_congested() {
             return retires || !waiting.is_empty();
         }
-        let (mut budget, mut current) = (journal.step_bytes() as u64, Vec::new());
+        let mut budget = journal.step_bytes() as u64;
+        let mut current = Vec::new();
         while budget > 0
             && let Some(cell) = waiting.pop_front()
         {

@@ -177,7 +177,8 @@ impl QueueRecovery {
         report.queues = scan.queues.len();
         let mut turn = Turn::new(now);
         for mut found in scan.queues.into_values() {
-            let (cell, producers) = (Arc::clone(&found.cell), std::mem::take(&mut found.producers));
+            let cell = Arc::clone(&found.cell);
+            let producers = std::mem::take(&mut found.producers);
             let of_queue =
                 delivered.as_mut().map(|all| all.remove(&found.cell.id).unwrap_or_default());
             report.messages += self.recover_queue(found, of_queue, &mut turn)?;
@@ -198,7 +199,8 @@ impl QueueRecovery {
         delivered: Option<Vec<SeqRange>>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, RecoveryError> {
-        let (cell, now) = (Arc::clone(&found.cell), turn.now);
+        let cell = Arc::clone(&found.cell);
+        let now = turn.now;
         let was_replica = found.replica.is_some();
         let logged = std::mem::take(&mut found.logged);
         let (mut recovery, driver) = found.finish(self.peers.membership().is_none())?;

@@ -64,8 +64,11 @@ pub(crate) struct LogRelocator {
 
 impl LogRelocator {
     pub(super) fn new(state: &Arc<NodeState>, pending: &Arc<PendingCheckpoints>) -> Arc<Self> {
-        let (state, pending) = (Arc::clone(state), Arc::clone(pending));
-        Arc::new(Self { state, pending, unfinished: Mutex::default() })
+        Arc::new(Self {
+            state: Arc::clone(state),
+            pending: Arc::clone(pending),
+            unfinished: Mutex::default(),
+        })
     }
 
     /// Adds the logs that pin the window to the open group, if that frees at least twice their
@@ -97,8 +100,10 @@ impl LogRelocator {
         else {
             return;
         };
-        let (identity, log) = (driver.identity(), replica.log());
-        let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
+        let identity = driver.identity();
+        let log = replica.log();
+        let base = log.base();
+        let first = OpIndex(log.base().index.0 + 1);
         let piece_bytes = if self.splits_logs() { Limits::get().group_bytes } else { usize::MAX };
         let appends = appends_of(log, piece_bytes);
         let preamble = [LogWrite::Begins { life: identity, base }, LogWrite::Life(identity)];
@@ -163,9 +168,11 @@ impl LogRelocator {
 
 /// Returns the appends that repeat a log. Each ends with the entry that takes it to `piece_bytes`.
 fn appends_of(log: &OpLog, piece_bytes: usize) -> Vec<LogWrite> {
-    let (mut entries, mut appends) = (log.entries().peekable(), Vec::new());
+    let mut entries = log.entries().peekable();
+    let mut appends = Vec::new();
     while let Some(&(first, _)) = entries.peek() {
-        let (mut piece, mut bytes) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut bytes = 0;
         while let Some((_, entry)) = entries.next_if(|_| bytes < piece_bytes) {
             bytes += entry.byte_len();
             piece.push(entry.clone());

@@ -90,7 +90,9 @@ impl StoredQueue {
         bytes: &[u8],
         format: QueueFormat,
     ) -> Result<Self, String> {
-        let (mut recovery, mut replica, mut state) = (Recovery::in_format(format), None, bytes);
+        let mut recovery = Recovery::in_format(format);
+        let mut replica = None;
+        let mut state = bytes;
         if version == VERSION_REPLICA {
             let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
@@ -103,8 +105,15 @@ impl StoredQueue {
         if !state.is_empty() {
             recovery.add_checkpoint(state).map_err(|error| error.to_string())?;
         }
-        let (entries, began, logged) = Default::default();
-        Ok(Self { cell, recovery, replica, entries, began, logged, producers })
+        Ok(Self {
+            cell,
+            recovery,
+            replica,
+            entries: BTreeMap::new(),
+            began: OpIndex::default(),
+            logged: Vec::new(),
+            producers,
+        })
     }
 
     /// Returns the data to rebuild the queue from.
@@ -266,7 +275,8 @@ pub(super) fn scan_store(
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
 ) -> Result<StoreScan, RecoveryError> {
-    let (mut scan, mut failed) = (StoreScan::default(), None);
+    let mut scan = StoreScan::default();
+    let mut failed = None;
     store.checkpoints(&mut |slot, bytes| {
         if let Err(what) = scan.add_checkpoint(slot, bytes, format, find) {
             failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
@@ -296,7 +306,9 @@ fn replay_record(
     record: &[u8],
     queues: &mut IdMap<Slot, StoredQueue>,
 ) -> Result<Vec<Ops>, String> {
-    let (mut all, mut read, mut left) = (Vec::new(), CommitRecordReader::new(record), record);
+    let mut all = Vec::new();
+    let mut read = CommitRecordReader::new(record);
+    let mut left = record;
     while !left.is_empty() {
         let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
         left = rest;
@@ -306,7 +318,8 @@ fn replay_record(
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
         let journal = &found.cell.journal;
-        let (generation, notes) = (journal.generation(), journal.notes());
+        let generation = journal.generation();
+        let notes = journal.notes();
         all.push(Ops { cell: Arc::clone(&found.cell), generation, last, notes, relocation });
     }
     Ok(all)

@@ -52,7 +52,8 @@ impl Window {
     /// Returns the queues whose logs pin the records beyond the limit, and the record bytes that
     /// relocating them frees.
     pub(super) fn pinning_logs(&self) -> (Vec<Arc<QueueCell>>, u64) {
-        let (mut cells, mut freed) = (IdMap::default(), 0);
+        let mut cells = IdMap::default();
+        let mut freed = 0;
         for record in &self.records {
             let pins = || record.queues.iter().filter(|ops| !ops.is_retired());
             if self.bytes - freed <= self.limit
@@ -112,7 +113,8 @@ impl Window {
         }
         self.checked_at = self.bytes;
         let mut required = if full { (self.bytes - self.limit).max(step) } else { 0 };
-        let (mut left, mut optional) = (self.bytes, 2 * step);
+        let mut left = self.bytes;
+        let mut optional = 2 * step;
         let selected = self.records.iter().take_while(|record| {
             left = left.saturating_sub(record.bytes);
             if required > 0 {
@@ -181,7 +183,8 @@ impl Window {
             return false;
         }
         let Some(last) = settled.last() else { return false };
-        let (end, mut all) = (last.gcn.next(), last_ops(settled.into_iter()));
+        let end = last.gcn.next();
+        let mut all = last_ops(settled.into_iter());
         all.retain(|ops| !ops.is_retired());
         let cost = all.iter().map(|ops| ops.cell.queue.lock().log().checkpoint_cost()).sum();
         let is_due = freed >= self.step() + cost;
@@ -202,8 +205,11 @@ impl Window {
             return Vec::new();
         }
         let from = self.records.partition_point(|record| record.gcn < self.early.start);
-        let (step, end) = (self.step().max(self.early_cost), self.early.end);
-        let (mut bytes, mut disk_bytes, mut next) = (0, 0, end);
+        let step = self.step().max(self.early_cost);
+        let end = self.early.end;
+        let mut bytes = 0;
+        let mut disk_bytes = 0;
+        let mut next = end;
         let planned = self.records.range(from..).take_while(|record| record.gcn < end);
         let ops = last_ops(planned.take_while(|record| {
             let has_room = bytes <= step && disk_bytes <= EARLY_STEPS_MAX * step;

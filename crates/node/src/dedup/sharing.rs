@@ -120,7 +120,8 @@ impl KeySharing {
         // listed.
         let mut sharing = self.sharing.lock();
         sharing.last_batch += 1;
-        let (number, peers) = (sharing.last_batch, self.peers.connected_nodes());
+        let number = sharing.last_batch;
+        let peers = self.peers.connected_nodes();
         let message = DedupMessage::Remember { batch: number, keys };
         peers.iter().for_each(|peer| self.peers.send_frame(*peer, Frame::Dedup(message.clone())));
         let awaited: SmallVec<_> = self

@@ -122,7 +122,8 @@ impl Tracker {
     /// Notes why a queue does not hold a run of tickets, before its confirm is applied.
     pub(super) fn note_unstored(&mut self, confirm: &Confirm, why: Unstored) {
         for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
-            let (tracked, is_deleted) = (self.get(ticket), why.cause == UnstoredCause::Deleted);
+            let tracked = self.get(ticket);
+            let is_deleted = why.cause == UnstoredCause::Deleted;
             tracked.n_existing -= usize::from(is_deleted);
             if !is_deleted || tracked.n_existing == 0 {
                 tracked.unstored = Some(why);

@@ -226,7 +226,8 @@ impl ClusterEvents {
             record.is_some_and(|record| record.placement.quorum && record.replicas.len() == 2)
         });
         if has_two {
-            let (kind, queue) = (queue.kind.name(), queue.resource());
+            let kind = queue.kind.name();
+            let queue = queue.resource();
             tracing::warn!(kind, "{queue} has two replicas and is unavailable if one is down");
         }
     }
@@ -286,7 +287,9 @@ impl ClusterEvents {
             return Some(ClusterEventInfo { event, node, queue: None, detail });
         };
         let meta = self.state.queue_meta(id)?;
-        let (vhost, name, reason) = (&meta.vhost, &meta.name, cause.reason(notice));
+        let vhost = &meta.vhost;
+        let name = &meta.name;
+        let reason = cause.reason(notice);
         let detail =
             format!("queue '{name}' in vhost '{vhost}' {what}, because {reason}{consequence}");
         let queue = Some((Arc::clone(vhost), Arc::clone(name)));
@@ -321,7 +324,8 @@ fn classify(notice: &MetadataEvent, metadata: &Metadata) -> (ClusterEvent, Optio
 
 /// Logs one event. `epoch` is that of its queue.
 fn log(notice: &ClusterEventInfo, epoch: Option<u64>) {
-    let (event, node) = (notice.event.name(), &*notice.node);
+    let event = notice.event.name();
+    let node = &*notice.node;
     let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
     if notice.event.is_warning() {
         tracing::warn!(event, node, vhost, queue, epoch, "{}", notice.detail);
@@ -372,7 +376,8 @@ impl<'a> ChangeNotes<'a> {
         }
         let detail = format!("because {}", self.cause.reason(of));
         let note = Note::new(event.name(), Audience::Management, self.at, detail);
-        let (node, is_warning) = (self.cause.node().cloned(), event.is_warning());
+        let node = self.cause.node().cloned();
+        let is_warning = event.is_warning();
         let note = Note { node, is_warning, ..note.about(Some(&queue.vhost), &queue.name) };
         self.queues.insert(key, note);
     }

@@ -248,7 +248,8 @@ impl ChangeHandler {
     /// Pauses or resumes a queue as the topology says, and returns whether that was a change. The
     /// two are never locked together, so the comparison is repeated until they agree.
     fn follow_pause(&self, cell: &Arc<QueueCell>, meta: &QueueMeta, turn: &mut Turn<'_>) -> bool {
-        let (now, mut is_changed) = (turn.now, false);
+        let now = turn.now;
+        let mut is_changed = false;
         loop {
             let topology = self.state.topology().read();
             let is_wanted = topology

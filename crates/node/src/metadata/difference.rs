@@ -45,7 +45,8 @@ pub(super) fn verify_snapshot(
         return Ok(());
     }
     let present = topology.snapshot();
-    let (has, wants) = (by_subject(&present), by_subject(wanted));
+    let has = by_subject(&present);
+    let wants = by_subject(wanted);
     let differs = |subject: &String| !are_same(has.get(subject), wants.get(subject));
     wanted.iter().chain(&present).map(subject).find(differs).map_or(Ok(()), Err)
 }
@@ -65,7 +66,8 @@ fn removals(present: &[TopologyCommand], wanted: &[TopologyCommand]) -> Vec<Topo
 
 /// Returns the commands of `wanted` that add or change something, in order.
 fn additions(present: &[TopologyCommand], wanted: &[TopologyCommand]) -> Vec<TopologyCommand> {
-    let (before, after) = (by_subject(present), by_subject(wanted));
+    let before = by_subject(present);
+    let after = by_subject(wanted);
     let is_needed = |command: &&TopologyCommand| {
         let subject = subject(command);
         // A snapshot clears the default queue type of a vhost while it declares the queues.
@@ -183,11 +185,14 @@ fn basic_inverse(command: &Command) -> Option<Command> {
         }
         Command::PutGlobalParameter { name, .. } => Command::DeleteGlobalParameter { name },
         Command::DeclareExchange(declare) => {
-            let (vhost, name) = (declare.vhost, declare.name);
+            let vhost = declare.vhost;
+            let name = declare.name;
             Command::DeleteExchange { vhost, name, if_unused: false }
         }
         Command::DeclareQueue(declare) => {
-            let (vhost, name, id) = (declare.vhost, declare.name, declare.id);
+            let vhost = declare.vhost;
+            let name = declare.name;
+            let id = declare.id;
             Command::DeleteQueue { vhost, name, id }
         }
         Command::Bind(spec) => Command::Unbind(spec),

@@ -198,8 +198,12 @@ impl PeerAcks {
         if declared.queue.durable || self.peers.membership().is_none() {
             return Some(Answer::Declared(Ok(declared)));
         }
-        let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
-        self.inner.lock().hold(Reply::Declared { handle, channel, declare, declared });
+        self.inner.lock().hold(Reply::Declared {
+            handle: Arc::clone(handle),
+            channel,
+            declare: Arc::clone(declare),
+            declared,
+        });
         self.release_waiters();
         None
     }
@@ -229,7 +233,8 @@ impl PeerAcks {
         now: Timestamp,
         done: ProposalCallback,
     ) {
-        let (me, before) = (self.me.clone(), self.last_sent());
+        let me = self.me.clone();
+        let before = self.last_sent();
         let is_transient = |basic| !self.state.topology().read().is_durable_change(basic);
         let waits = command.basic().is_some_and(is_transient);
         let then = move |outcome| {

@@ -59,7 +59,8 @@ impl Deletions {
     pub(crate) fn mark_deleting(&self, deletion: Deletion) -> Option<Command> {
         let mut topology = self.state.topology().write();
         let meta = topology.queue_by_id(deletion.queue)?;
-        let (bare, is_committed) = (delete_command(meta), topology.is_committed(meta.id));
+        let bare = delete_command(meta);
+        let is_committed = topology.is_committed(meta.id);
         let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
         if self.peers.metadata().supersedes(&guarded) {
             topology.unmark_deleting_queues(|queue, _| queue == deletion.queue);

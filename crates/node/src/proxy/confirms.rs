@@ -136,7 +136,8 @@ impl ConfirmRelay {
                 return;
             };
             publisher.confirm(first, n, outcome, &mut confirms);
-            let (ended, n_dropped) = (publisher.is_over(), publisher.take_dropped());
+            let ended = publisher.is_over();
+            let n_dropped = publisher.take_dropped();
             let refused = (n_dropped > 0).then(|| publisher.take_refused());
             if ended {
                 state.producers.remove(&connection);

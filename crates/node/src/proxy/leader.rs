@@ -413,7 +413,8 @@ impl LeaderProxy {
             return;
         }
         // A deletion goes through Raft if the queue has become mirrored meanwhile.
-        let (peers, executed) = (Arc::clone(&self.peers), Arc::clone(&self.executed));
+        let peers = Arc::clone(&self.peers);
+        let executed = Arc::clone(&self.executed);
         let n_restarts = executed.n_restarts(from);
         let done = move |outcome| {
             // The next process of that node uses the same numbers for other requests.

@@ -33,7 +33,8 @@ pub(super) fn settle_of(settled: &SettledRange) -> Settle {
 
 /// Returns the settlements that requeue deliveries which never reached the consumer's client.
 pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<SettledRange> {
-    let (consumer, how) = (Some(consumer), SettleAction::Requeue);
+    let consumer = Some(consumer);
+    let how = SettleAction::Requeue;
     untaken.iter().map(|range| SettledRange { consumer, range: *range, how }).collect()
 }
 

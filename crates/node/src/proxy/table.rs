@@ -253,7 +253,8 @@ impl ProxyState {
 
     /// Takes the buffered settlements and the recent acks.
     pub(super) fn take_buffered_settles(&mut self) -> Vec<SettledRange> {
-        let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
+        let mut late = std::mem::take(&mut self.late);
+        let acked = std::mem::take(&mut self.acked);
         // Name no real consumer, because the leader may have redelivered these messages.
         let consumer = Some(ConsumerId::GET);
         let to_ack = |row| SettledRange { consumer, range: range_of(&row), how: SettleAction::Ack };
@@ -264,7 +265,8 @@ impl ProxyState {
     /// Splits settlements into those for the local leader's deliveries and those for an earlier
     /// leader's, and forgets the latter messages.
     pub(super) fn split_earlier(&mut self, settles: &[Settle]) -> (Vec<Settle>, Vec<Settle>) {
-        let (mut present, mut earlier) = (Vec::new(), Vec::new());
+        let mut present = Vec::new();
+        let mut earlier = Vec::new();
         for settle in settles {
             let all = row(settle.range);
             let mut at = all.start;

@@ -266,7 +266,8 @@ impl RemoteConsumers {
     /// Records whether a node has claims in a queue, so that the loss of its peer connection ends
     /// them.
     pub(crate) fn note_claims(&self, node: NodeId, queue: &Queue) {
-        let (claims, key) = (&mut self.inner.lock().claims, (queue.id(), node));
+        let claims = &mut self.inner.lock().claims;
+        let key = (queue.id(), node);
         _ = if queue.has_claims(node.0) { claims.insert(key) } else { claims.remove(&key) };
     }
 
@@ -300,7 +301,8 @@ impl RemoteConsumers {
     ) -> SplitSettles {
         let mut split = SplitSettles::default();
         let mut inner = self.inner.lock();
-        let (mut rest, mut suspended) = (Vec::new(), None);
+        let mut rest = Vec::new();
+        let mut suspended = None;
         for settled in settles {
             rest.push(*settled);
             // After a reconnect a node repeats its last acks without naming their consumers.

@@ -86,7 +86,8 @@ impl ProducerProgress {
             }
             at = committed_until;
         }
-        let (last, missing) = (logged.last(), logged.missing().clone());
+        let last = logged.last();
+        let missing = logged.missing().clone();
         *self = Self { epoch, last, missing, open, ..Self::default() };
     }
 
@@ -184,7 +185,8 @@ impl ProducerTable {
         let mut fresh = SmallVec::new();
         let mut table = self.progress.lock();
         let Some(progress) = table.get_mut(&key) else { return fresh };
-        let (mut at, end) = (first, first + u64::from(n));
+        let mut at = first;
+        let end = first + u64::from(n);
         while at < end {
             let (until, open) = progress.open.leading_run(at..end);
             if open {

@@ -162,7 +162,8 @@ impl AssignmentApplier {
             log.limit_handover(end);
         }
         self.executor.replica_log().apply_replica_effects(cell, driver, queue, effects, now, fx);
-        let (leader, epoch) = (assignment.record.leader, assignment.record.epoch);
+        let leader = assignment.record.leader;
+        let epoch = assignment.record.epoch;
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
             && let Some(had) = driver.take_stepped_down(epoch)
         {
@@ -206,7 +207,8 @@ impl AssignmentApplier {
     ) -> ReplicaDriver {
         let last = queue.log().last_op().unwrap_or_default();
         let base = Position { index: last, ..Position::default() };
-        let (rid, lineage) = (local.rid, assignment.record.lineage);
+        let rid = local.rid;
+        let lineage = assignment.record.lineage;
         let sessions = self.remote.producers().flattened_producers(cell.id);
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };

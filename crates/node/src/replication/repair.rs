@@ -84,7 +84,8 @@ impl ChunkRepair {
         }
         let is_news = self.table.lock().note_failure(cell, key, fault, now);
         if is_news && let Some(meta) = self.state.queue_meta(cell.id) {
-            let (vhost, queue) = (&*meta.vhost, &*meta.name);
+            let vhost = &*meta.vhost;
+            let queue = &*meta.name;
             if fault == ReadFault::Transient {
                 tracing::warn!(vhost, queue, chunk = %key, %error, "cannot read a chunk; retrying");
             } else {
@@ -330,7 +331,8 @@ impl ChunkRepair {
         self.state.finish(&mut turn);
         if let (Some(Restored { n_lost }), Some(meta)) = (restored, self.state.queue_meta(cell.id))
         {
-            let (vhost, queue) = (&*meta.vhost, &*meta.name);
+            let vhost = &*meta.vhost;
+            let queue = &*meta.name;
             if n_lost == 0 {
                 tracing::info!(vhost, queue, chunk = %key, "recovered all messages of a damaged chunk");
             } else {
@@ -348,7 +350,8 @@ impl ChunkRepair {
             return;
         }
         let Some(meta) = self.state.queue_meta(cell.id) else { return };
-        let (vhost, queue) = (&*meta.vhost, &*meta.name);
+        let vhost = &*meta.vhost;
+        let queue = &*meta.name;
         let peers = self.state.peers();
         let nodes = peers.with_metadata(|metadata| {
             let names = awaited.iter().filter_map(|node| Some(&*metadata.node(*node)?.name));

@@ -77,7 +77,8 @@ impl SnapshotSender {
             return;
         }
         let round_bytes = Limits::get().snapshot_round_bytes as isize;
-        let (mut budget, mut waiting) = (round_bytes, Vec::new());
+        let mut budget = round_bytes;
+        let mut waiting = Vec::new();
         let in_flight = &self.in_flight;
         let bytes_max =
             self.state.journal().scale_to_memory(Limits::get().snapshot_in_flight_bytes);

@@ -161,7 +161,8 @@ impl DeadLetterRouter {
 
     /// Routes a delayed message that is due. It is dropped if it is unroutable.
     pub(crate) fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
-        let (block, keys) = (due.released(turn.now), due.routing_keys());
+        let block = due.released(turn.now);
+        let keys = due.routing_keys();
         let source = Source::internal(SourceKind::Delayed, &due.exchange);
         let message = InternalMessage::new(&due.exchange, &keys, &block, source);
         let letter = Letter::new(due.source, due.position, RetryPolicy::WhileRejected);
@@ -181,7 +182,8 @@ impl DeadLetterRouter {
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        let (position, now) = (letter.position, turn.now);
+        let position = letter.position;
+        let now = turn.now;
         let Some(source) = self.state.queues().get(letter.queue) else {
             return self.send_last(vhost, message, wanted, letter, turn);
         };
@@ -296,7 +298,8 @@ impl DeadLetterRouter {
         };
         let targets: SmallVec<[_; 2]> = routed.cells.iter().map(target).collect();
         let admitted = source.queue.lock().log_mut().admit_letter(letter.position, &targets);
-        let (n_outcomes, mut cells) = (turn.letter_outcomes.len(), routed.cells.iter());
+        let n_outcomes = turn.letter_outcomes.len();
+        let mut cells = routed.cells.iter();
         for id in admitted {
             // The admitted queues are in the order of `cells`.
             let Some(cell) = cells.find(|cell| cell.id == id) else { break };
@@ -360,7 +363,8 @@ impl DeadLetterRouter {
                 dropped: is_done.then_some(cause),
             });
         }
-        let (n, attempt) = (targets.n_publishes(), letter.retry_policy.attempt());
+        let n = targets.n_publishes();
+        let attempt = letter.retry_policy.attempt();
         let confirm = self.state.letters().send(letter, screening.n_answers(n));
         let confirm = self.router.tracked_confirm(screening, n, Some(confirm), turn);
         for cell in cells {

@@ -28,7 +28,8 @@ impl LetterGrants {
 
     /// Grants or denies the letters of the waiting queues, or lets them go on if the alarm is over.
     pub(crate) fn run_round(&self, turn: &mut Turn<'_>) {
-        let (throttle, now) = (self.state.letter_throttle(), turn.now);
+        let throttle = self.state.letter_throttle();
+        let now = turn.now;
         throttle.begin_round();
         let (granted, mut drained) = {
             let ledger = throttle.ledger();
@@ -61,7 +62,8 @@ impl LetterGrants {
         waiting.rotate_left(n_served);
         ledger.forget_drained(|target| drained.contains(&target));
         let mut room = ledger.room().min(ledger.spare());
-        let (grant, mut visits) = (room.min(GRANT_BYTES), Vec::new());
+        let grant = room.min(GRANT_BYTES);
+        let mut visits = Vec::new();
         for (id, is_denied) in waiting {
             let is_due = grant > 0 && !ledger.has_undrained_target(id);
             if is_due && room >= grant {

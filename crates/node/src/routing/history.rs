@@ -82,7 +82,8 @@ impl Router {
             ReplayTo::Exchange(name) => {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
                 for message in replay.messages.iter().rev() {
-                    let (block, keys) = (message.to_replay_block(now), message.routing_keys());
+                    let block = message.to_replay_block(now);
+                    let keys = message.routing_keys();
                     let message = InternalMessage::new(name, &keys, &block, BROKER);
                     self.send(&replay.vhost, &message, |_| true, turn);
                 }

@@ -393,9 +393,10 @@ impl ProxyConsumer {
         let ConsumerNotice::Report(report) = notice else { return self.notify(notice) };
         let excess = grant.hold(report, &mut inbox.deliveries);
         if !excess.is_empty() {
-            let (queue, consumer) = (self.queue, self.spec.id);
-            let (untaken, bytes) =
-                (excess.iter().map(positions).collect(), excess.iter().map(weight).sum());
+            let queue = self.queue;
+            let consumer = self.spec.id;
+            let untaken = excess.iter().map(positions).collect();
+            let bytes = excess.iter().map(weight).sum();
             peers.send_request(from, ProxyRequest::PutBack { queue, consumer, untaken });
             peers.send_request(from, ProxyRequest::Room { queue, consumer, bytes });
         }
@@ -420,7 +421,8 @@ impl ProxyConsumer {
     }
 
     fn notify(&self, notice: ConsumerNotice) {
-        let (channel, consumer) = (self.spec.channel, self.spec.id);
+        let channel = self.spec.channel;
+        let consumer = self.spec.id;
         self.handle.mailbox.post(Event::Consumer { channel, consumer, notice });
     }
 

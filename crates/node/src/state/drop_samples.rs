@@ -82,9 +82,9 @@ impl DropSamples {
             is_site(&it.site) && it.vhost == *vhost && it.publisher.is_some() == publisher.is_some()
         };
         let depth = self.sites.iter().rev().take(MERGE_DEPTH).position(fits).unwrap_or_else(|| {
-            let (vhost, publisher) = (Arc::clone(vhost), publisher.cloned());
+            let publisher = publisher.cloned();
             self.sites.push(SiteSamples {
-                vhost,
+                vhost: Arc::clone(vhost),
                 site: site(),
                 runs: DroppedRuns::default(),
                 publisher,

@@ -50,9 +50,12 @@ impl ExchangeTable {
     /// Adds an exchange if its type is stateful.
     pub(crate) fn add(&self, exchange: &Exchange) {
         let Some(state) = ExchangeState::new(exchange) else { return };
-        let (name, deduplicates) = (key(&exchange.vhost, &exchange.name), state.seen().is_some());
-        let (mut inner, stores_keys) = (self.inner.write(), state.stores_keys());
-        let (state, first_stamp) = (Mutex::new(state), inner.after_deletions);
+        let name = key(&exchange.vhost, &exchange.name);
+        let deduplicates = state.seen().is_some();
+        let mut inner = self.inner.write();
+        let stores_keys = state.stores_keys();
+        let state = Mutex::new(state);
+        let first_stamp = inner.after_deletions;
         let cell =
             ExchangeCell { name: name.clone(), state, deduplicates, stores_keys, first_stamp };
         inner.by_name.insert(name, Arc::new(cell));

@@ -516,7 +516,8 @@ impl OpenGroup {
         self.number += 1;
         self.is_urgent = false;
         self.n_deferrable = self.n_deferrable.saturating_sub(1);
-        let (entries, bytes) = (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes));
+        let entries = std::mem::take(&mut self.entries);
+        let bytes = std::mem::take(&mut self.bytes);
         ClosedGroup { number, entries, bytes }
     }
 
@@ -540,8 +541,11 @@ impl OpenGroup {
         }
         let at = self.entries.len();
         let content = if is_replica {
-            let (writes, last, ticket) = Default::default();
-            Content::Replica { writes, last, ticket }
+            Content::Replica {
+                writes: Default::default(),
+                last: Default::default(),
+                ticket: Default::default(),
+            }
         } else {
             Content::Ops(Vec::new())
         };

@@ -149,7 +149,8 @@ impl ReplicaDriver {
     /// Checks that the state, the log and the queue agree, and names the first broken invariant.
     /// It holds whenever the log's effects have been applied.
     pub(crate) fn check(&self, queue: &Queue) -> Result<(), &'static str> {
-        let (log, leadership) = (self.log.log(), self.state.leadership());
+        let log = self.log.log();
+        let leadership = self.state.leadership();
         let leads = matches!(self.state, ReplicaState::Leading { .. });
         let applied = self.state.applied();
         let invariants = [
@@ -210,7 +211,8 @@ impl ReplicaDriver {
     }
 
     fn head_at(&self, base: Position) -> CheckpointHead {
-        let (life, sessions) = (identity_of(&self.log), self.log.producer_positions());
+        let life = identity_of(&self.log);
+        let sessions = self.log.producer_positions();
         CheckpointHead { life, base, sessions }
     }
 
@@ -551,7 +553,8 @@ impl ReplicaDriver {
         match event {
             ReplicaEvent::Leads { next, epoch } => {
                 self.handover.note_elected();
-                let (start, delivers) = (OpIndex(next.0 - 1), queue.is_delivery_enabled());
+                let start = OpIndex(next.0 - 1);
+                let delivers = queue.is_delivery_enabled();
                 let leadership = Leadership::new(epoch, start, self.log.deliver_from(), delivers);
                 self.state.transition(Transition::Elected(Box::new(leadership)));
                 self.take_over(queue, now, fx);
@@ -560,7 +563,8 @@ impl ReplicaDriver {
             ReplicaEvent::Visible(upto) => self.mark_visible(queue, upto, now, fx),
             ReplicaEvent::Committed(_) => self.mark_committed(queue, now, fx),
             ReplicaEvent::Confirmed { session: producer, first, n } => {
-                let (channel, outcome) = (producer_channel(producer), ConfirmOutcome::Accepted);
+                let channel = producer_channel(producer);
+                let outcome = ConfirmOutcome::Accepted;
                 fx.settled.push(Confirm { channel, first_tag: first, n, outcome });
             }
             ReplicaEvent::Final | ReplicaEvent::Received(_) | ReplicaEvent::Quarantined { .. } => {}

@@ -182,7 +182,8 @@ impl SendQueue {
     /// so are consecutive acknowledgements of transient changes.
     fn push(&mut self, frame: PeerFrame) {
         use PeerFrame::Basic;
-        let (bytes, limits) = (frame.payload_bytes(), Limits::get());
+        let bytes = frame.payload_bytes();
+        let limits = Limits::get();
         self.bytes += OVERHEAD_BYTES + bytes;
         self.copies.extend(self.charge(&frame, bytes));
         match (self.frames.last_mut(), frame) {
@@ -452,7 +453,9 @@ impl SendQueues {
     /// Serves the waiters of peer connections that have room, and stops at the first sender. The
     /// caller must resume that sender.
     pub(crate) fn next_sender(&self) -> Option<Sender> {
-        let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
+        let mut sender = None;
+        let mut unparked = false;
+        let mut charges = Vec::new();
         let mut inner = self.inner.lock();
         for peer in inner.up.values_mut() {
             unparked |= peer.unpark();

@@ -75,7 +75,8 @@ impl LetterThrottle {
 
     /// Sets the disk alarms. The next round notices their end.
     pub(crate) fn set_alarms(&self, is_own: bool, peers: BTreeSet<NodeId>) {
-        let (mut ledger, is_on) = (self.ledger(), is_own || !peers.is_empty());
+        let mut ledger = self.ledger();
+        let is_on = is_own || !peers.is_empty();
         ledger.alarmed_peers = peers;
         if self.is_on.swap(is_on, Ordering::Relaxed) != is_on {
             ledger.forget_drained(|_| true);

@@ -11,7 +11,8 @@ pub(crate) struct DeathCounters(Vec<(DeathCount, AtomicU64)>);
 
 impl Default for DeathCounters {
     fn default() -> Self {
-        let (most, least) = (DeadLetterStrategy::AtMostOnce, DeadLetterStrategy::AtLeastOnce);
+        let most = DeadLetterStrategy::AtMostOnce;
+        let least = DeadLetterStrategy::AtLeastOnce;
         let mut cases = Vec::new();
         for kind in [QueueKind::Classic, QueueKind::Quorum] {
             for reason in DeathReason::ALL {

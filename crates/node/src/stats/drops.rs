@@ -155,8 +155,8 @@ impl DropLog {
         now: Timestamp,
     ) {
         self.accounts[cause as usize].n_unmeasured.fetch_add(1, Ordering::Relaxed);
-        let (vhost, site) = (Arc::clone(vhost), DropSite::Queue(Arc::clone(queue)));
-        self.record(Dropped { vhost, site, cause, n: 0 }, now);
+        let site = DropSite::Queue(Arc::clone(queue));
+        self.record(Dropped { vhost: Arc::clone(vhost), site, cause, n: 0 }, now);
     }
 
     /// Records the unclean promotions that make this node a leader. A promotion that is replayed
@@ -239,7 +239,8 @@ fn write_line(cause: DropCause, line: &Line, keys: &[String]) {
         Some((vhost, DropSite::Exchange(name))) => (Some(&**vhost), None, Some(&**name)),
         None => (None, None, None),
     };
-    let (reason, count) = (cause.as_str(), (line.n > 0).then_some(line.n));
+    let reason = cause.as_str();
+    let count = (line.n > 0).then_some(line.n);
     let text = match (&line.place, count) {
         (Some(_), Some(_)) => "messages dropped",
         (Some(_), None) => "messages may have been dropped; their number is unknown",

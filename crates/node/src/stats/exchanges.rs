@@ -46,8 +46,12 @@ impl ExchangeStats {
                 let routed = counters.routed_by_queue().into_iter();
                 let routed = routed.filter_map(|(queue, messages)| {
                     let queue = Arc::clone(&topology.queue_by_id(queue)?.name);
-                    let (vhost, exchange) = (Arc::clone(vhost), Arc::clone(exchange));
-                    Some(RoutedTotals { vhost, exchange, queue, messages })
+                    Some(RoutedTotals {
+                        vhost: Arc::clone(vhost),
+                        exchange: Arc::clone(exchange),
+                        queue,
+                        messages,
+                    })
                 });
                 all.extend(routed);
             }

@@ -157,7 +157,8 @@ impl PublisherTable {
         for Growth { queue, n, is_new_channel } in growths.into_iter().filter(|it| it.n > 0) {
             let row = rows.entry((hash, queue)).or_insert_with(|| {
                 let origin = origin.get_or_insert_with(|| {
-                    let (source, host) = (sender.source.into_owned(), sender.host.into());
+                    let source = sender.source.into_owned();
+                    let host = sender.host.into();
                     Arc::new(Origin { source, host, exchange: exchange.map(Arc::from) })
                 });
                 Row { origin: Arc::clone(origin), meter: Meter::new(now), n_channels: 0 }

@@ -20,7 +20,8 @@ macro_rules! log_by {
 /// Logs a purge that has removed `count` messages.
 pub(crate) fn log_purge(state: &NodeState, handle: &ConnectionHandle, queue: QueueId, count: u64) {
     let meta = state.queue_meta(queue);
-    let (vhost, queue) = (handle.opened_vhost(), meta.as_ref().map(|meta| &*meta.name));
+    let vhost = handle.opened_vhost();
+    let queue = meta.as_ref().map(|meta| &*meta.name);
     log_by!(handle, "queue purged by a client", vhost, queue, count);
 }
 
@@ -43,7 +44,9 @@ pub(crate) fn log_removal(handle: &ConnectionHandle, command: &Command, outcome:
                 Destination::Exchange(name) => (None, Some(&**name)),
             };
             let key = String::from_utf8_lossy(&binding.key);
-            let (vhost, exchange, routing_key) = (&*binding.vhost, &*binding.source, &*key);
+            let vhost = &*binding.vhost;
+            let exchange = &*binding.source;
+            let routing_key = &*key;
             log_by!(
                 handle,
                 "binding removed by a client",

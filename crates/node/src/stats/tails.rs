@@ -137,8 +137,14 @@ impl Tails {
         if all.len() >= NODE_TAILS_MAX {
             return Err(TooManyTails { scope: "node", max: NODE_TAILS_MAX });
         }
-        let (target, kept) = (target.clone(), VecDeque::new());
-        let tail = Tail { id: new_id, target, selector, polled_at: now, n_seen: 0, kept };
+        let tail = Tail {
+            id: new_id,
+            target: target.clone(),
+            selector,
+            polled_at: now,
+            n_seen: 0,
+            kept: VecDeque::new(),
+        };
         let page = tail.page(from);
         all.push(tail);
         self.set_switches(&all);
@@ -162,7 +168,8 @@ impl Tails {
     }
 
     fn set_switches(&self, all: &[Tail]) {
-        let (mut queue_bits, mut has_exchanges) = (0, false);
+        let mut queue_bits = 0;
+        let mut has_exchanges = false;
         for tail in all {
             match tail.target.object {
                 Object::Queue(queue) => queue_bits |= bit(queue),
@@ -235,7 +242,8 @@ fn bit(queue: QueueId) -> u64 {
 
 /// Copies a message. A record's `BCC` keys are in neither its routing key nor its properties.
 fn copy(record: &Record<'_>, source: Source, at: Timestamp) -> TailedMessage {
-    let (body, properties) = (record.body().bytes(), record.properties());
+    let body = record.body().bytes();
+    let properties = record.properties();
     let lacks_properties = properties.len() > PART_BYTES_MAX;
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let message = AdminMessage {

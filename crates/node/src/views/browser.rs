@@ -40,11 +40,10 @@ impl QueueBrowser {
         dispatcher: &Arc<Dispatcher>,
         started: Timestamp,
     ) -> Self {
-        let (state, executor) = (Arc::clone(state), Arc::clone(executor));
         Self {
-            state,
+            state: Arc::clone(state),
             stats: Arc::clone(stats),
-            executor,
+            executor: Arc::clone(executor),
             dispatcher: Arc::clone(dispatcher),
             started,
         }
@@ -172,7 +171,9 @@ impl QueueBrowser {
         let outline = self.outline(scan.queue)?;
         let until = scan.until.clone().unwrap_or_else(|| outline.ends.clone());
         let Cursor { era, mut seq } = scan.from.unwrap_or(Cursor { era: outline.era, seq: START });
-        let (mut n_to_skip, mut n_visited, mut unreadable) = (scan.skip, 0, None);
+        let mut n_to_skip = scan.skip;
+        let mut n_visited = 0;
+        let mut unreadable = None;
         let only = scan.only.as_deref();
         while let Some(from) = only.map_or(Some(seq), |only| only.next_from(seq)) {
             let cell = self.cell(scan.queue)?;

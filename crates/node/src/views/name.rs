@@ -30,7 +30,8 @@ pub(crate) struct NamedConfig(Mutex<Option<[Arc<ConnectionSettings>; 2]>>);
 
 impl NamedConfig {
     pub(crate) fn get(&self, state: &NodeState) -> Arc<ConnectionSettings> {
-        let (current, cluster_name) = (state.environment().settings(), cluster_name(state));
+        let current = state.environment().settings();
+        let cluster_name = cluster_name(state);
         let mut cached = self.0.lock();
         cached.take_if(|[of, named]| {
             !Arc::ptr_eq(of, &current) || named.cluster_name != cluster_name

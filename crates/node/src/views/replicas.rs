@@ -24,7 +24,8 @@ pub(super) fn replicated_log(cell: &QueueCell, now: Timestamp) -> Option<Replica
     let guard = cell.replica.lock();
     let driver = guard.as_deref()?;
     let replica = driver.replica()?;
-    let (log, status) = (replica.log(), ReplicaStatus::of(replica));
+    let log = replica.log();
+    let status = ReplicaStatus::of(replica);
     let leader = LeaderLog { driver, replica, queue: &queue, now };
     let is_leader = replica.leader_epoch().is_some();
     Some(ReplicaLogView {
@@ -43,7 +44,8 @@ pub(super) fn replicated_log(cell: &QueueCell, now: Timestamp) -> Option<Replica
 /// Returns the op indexes of a queue without followers, or `None` if it emits no ops.
 pub(super) fn unreplicated_log(cell: &QueueCell, epoch: Epoch) -> Option<ReplicaLogView> {
     let queue = cell.queue.lock();
-    let (last, durable) = (queue.log().last_op()?.0, queue.log().last_durable_op()?.0);
+    let last = queue.log().last_op()?.0;
+    let durable = queue.log().last_durable_op()?.0;
     Some(ReplicaLogView {
         epoch: epoch.0,
         last_index: last,
@@ -125,7 +127,8 @@ impl LeaderLog<'_> {
         let Some(chunks) = self.driver.outgoing_ref().and_then(|it| it.chunks_for(follower.node))
         else {
             let lag = self.whole_queue();
-            let (total_bytes, remaining_bytes) = (lag.bytes, lag.bytes);
+            let total_bytes = lag.bytes;
+            let remaining_bytes = lag.bytes;
             return (FollowerState::Syncing { total_bytes, remaining_bytes }, lag);
         };
         // Part 0 has no chunk.
@@ -133,7 +136,8 @@ impl LeaderLog<'_> {
         let bytes = |chunks: &[(ChunkKey, ChunkIndex)]| -> u64 {
             chunks.iter().map(|(_, index)| index.bytes).sum()
         };
-        let (total_bytes, remaining_bytes) = (bytes(chunks), bytes(left));
+        let total_bytes = bytes(chunks);
+        let remaining_bytes = bytes(left);
         let mut lag = lag_after(self.replica.log(), at, self.now);
         lag.bytes += remaining_bytes;
         for (_, index) in left {

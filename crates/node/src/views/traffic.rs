@@ -260,7 +260,8 @@ fn reachable(
     start: &Arc<str>,
     mut step: impl FnMut(&str, &mut Vec<Arc<str>>),
 ) -> HashSet<Arc<str>> {
-    let (mut found, mut next) = (HashSet::new(), vec![Arc::clone(start)]);
+    let mut found = HashSet::new();
+    let mut next = vec![Arc::clone(start)];
     while let Some(name) = next.pop() {
         if found.insert(Arc::clone(&name)) {
             step(&name, &mut next);

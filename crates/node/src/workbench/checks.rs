@@ -21,7 +21,8 @@ pub fn check_login(node: &Node, user: &User, now: Timestamp) -> Result<(), Workb
 
 /// Checks that the user may read the job's queue, and publish unless the job deletes.
 pub fn check_access(node: &Node, job: &Job, user: &User) -> Result<(), WorkbenchError> {
-    let (request, deletes) = (&job.plan().request, job.plan().scope.deletes);
+    let request = &job.plan().request;
+    let deletes = job.plan().scope.deletes;
     let mut checked = Ok(());
     node.with_topology(&mut |topology| {
         let check = |permission, on| topology.check(user, &request.vhost, permission, on);

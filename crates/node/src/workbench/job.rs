@@ -220,7 +220,8 @@ impl Job {
             (None, Some(_)) => "move",
             (None, None) => "redrive",
         };
-        let (view, details) = (self.view(), self.details());
+        let view = self.view();
+        let details = self.details();
         info!(
             target: AUDIT,
             user = &*request.user.name,

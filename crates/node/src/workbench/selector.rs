@@ -90,7 +90,8 @@ impl Selector {
         store: &dyn MessageStore,
         clock: impl Fn() -> Timestamp,
     ) -> Result<Batch, WorkbenchError> {
-        let (plan, now) = (self.job.plan(), clock());
+        let plan = self.job.plan();
+        let now = clock();
         // A message whose copy was nacked stays, and the copy may still arrive.
         if self.job.view().failed == 0 {
             let finished_below = self.n_examined + 1;
@@ -99,7 +100,9 @@ impl Selector {
         let size = if plan.scope.deletes { BATCH_DELETIONS } else { BATCH_COPIES };
         let size = plan.request.rate.map_or(size, |rate| size.min(rate.max(1) as usize));
         let bytes_max = BATCH_BYTES.min(self.node.memory().limits().total / BATCH_SHARE);
-        let (mut batch, mut last_target, mut position) = (Batch::default(), None, self.n_examined);
+        let mut batch = Batch::default();
+        let mut last_target = None;
+        let mut position = self.n_examined;
         let scanned = self.node.browser().scan(&self.scan, store, &mut |message| {
             let is_late = || position > self.n_examined && clock().since(now) >= BATCH_MS;
             let is_full = batch.n_messages() >= size || batch.bytes >= bytes_max;
@@ -128,7 +131,8 @@ impl Selector {
         batch: &mut Batch,
     ) {
         let JobPlan { request, scope, replay, source, .. } = self.job.plan();
-        let (seq, record) = (message.cursor.seq, message.record);
+        let seq = message.cursor.seq;
+        let record = message.record;
         if self.is_in_transfer(seq) {
             let reason = "it waits to be forwarded; restore its target, or end the forwarding";
             let describe = || failure(position, record.properties(), None, reason.to_owned());
@@ -178,7 +182,8 @@ impl Selector {
         };
         let body = body.unwrap_or_else(|| record.body().bytes()).to_vec();
         batch.bytes += body.len() + properties.len() + sections.view().as_bytes().len();
-        let (id, properties) = (message.id(), properties.to_vec());
+        let id = message.id();
+        let properties = properties.to_vec();
         batch.copies.push(MessageCopy {
             id,
             position,

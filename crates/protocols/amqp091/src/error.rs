@@ -226,7 +226,8 @@ fn framing_term(error: DecodeError, column: usize) -> String {
     match error {
         DecodeError::FrameTooLarge { size, max } => format!("{{frame_too_large,{size},{max}}}"),
         DecodeError::BadFrameEnd(octet) => {
-            let (name, end) = ("{invalid_frame_end_marker,", format!("{octet}}}"));
+            let name = "{invalid_frame_end_marker,";
+            let end = format!("{octet}}}");
             if column + name.len() + end.len() <= TUPLE_COLUMNS {
                 return format!("{name}{end}");
             }

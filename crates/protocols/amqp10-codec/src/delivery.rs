@@ -51,7 +51,8 @@ impl Delivery<'_> {
     /// Appends all frames of a payload, and returns their number.
     #[inline]
     pub fn put_frames(&self, out: &mut impl Buffer, parts: &[&[u8]], frame_bytes_max: u32) -> u32 {
-        let (mut offset, mut n_frames) = (Some(0), 0);
+        let mut offset = Some(0);
+        let mut n_frames = 0;
         while let Some(at) = offset {
             offset = self.put_frame(out, parts, at, frame_bytes_max);
             n_frames += 1;
@@ -75,7 +76,8 @@ impl Delivery<'_> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         assert!(offset <= total, "the offset lies within the payload");
         let len = self.put_head(out, total - offset, frame_bytes_max);
-        let (mut to_skip, mut to_copy) = (offset, len);
+        let mut to_skip = offset;
+        let mut to_copy = len;
         for part in parts {
             let rest = part.get(to_skip..).unwrap_or_default();
             let piece = rest.get(..to_copy).unwrap_or(rest);

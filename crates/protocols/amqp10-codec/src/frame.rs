@@ -79,7 +79,8 @@ impl<'a> Frame<'a> {
         if size > frame_bytes_max {
             return Err(DecodeError::FrameTooLarge { size, max: frame_bytes_max });
         }
-        let (start, end) = (usize::from(offset) * 4, size as usize);
+        let start = usize::from(offset) * 4;
+        let end = size as usize;
         if start < FRAME_HEADER_BYTES || start > end {
             return Err(DecodeError::BadFrameHeader);
         }
@@ -107,7 +108,8 @@ pub(crate) fn put_frame<B: Buffer>(
     payload: &[u8],
     fill: impl FnOnce(&mut Writer<'_, B>),
 ) {
-    let (start, [c0, c1]) = (out.len(), channel.to_be_bytes());
+    let start = out.len();
+    let [c0, c1] = channel.to_be_bytes();
     out.extend_from_slice(&[0, 0, 0, 0, DATA_OFFSET, kind as u8, c0, c1]);
     fill(&mut Writer::new(out));
     out.extend_from_slice(payload);

@@ -246,7 +246,8 @@ impl<'a> Properties<'a> {
 
     /// Appends the section without its trailing nulls, as most clients do, unless it is empty.
     pub(crate) fn put_section(&self, out: &mut impl Buffer) {
-        let (start, mut n_fields) = (out.len(), 0);
+        let start = out.len();
+        let mut n_fields = 0;
         Writer::new(out).described(Self::CODE, |out| {
             out.list(|fields| {
                 self.write_fields(fields);
@@ -314,7 +315,9 @@ impl<'a> Body<'a> {
 /// Validates a body and the footer that may follow it.
 #[inline]
 pub(crate) fn decode_tail(tail: &[u8]) -> Result<(Body<'_>, Map<'_>)> {
-    let (mut body, mut rest, mut footer) = (Body::default(), tail, Map::default());
+    let mut body = Body::default();
+    let mut rest = tail;
+    let mut footer = Map::default();
     while !rest.is_empty() {
         let is_first = body.encoded.is_empty();
         let kind = match take_descriptor(&mut rest)? {
@@ -393,7 +396,8 @@ fn put_map(out: &mut impl Buffer, section: u64, map: Map<'_>) {
 /// Appends a section with the entries that `fill` writes, unless there are none.
 #[inline]
 pub(crate) fn put_entries(out: &mut Vec<u8>, section: u64, fill: impl FnOnce(&mut Writer<'_>)) {
-    let (start, mut n_values) = (out.len(), 0);
+    let start = out.len();
+    let mut n_values = 0;
     Writer::new(out).described(section, |out| {
         out.map(|entries| {
             fill(entries);

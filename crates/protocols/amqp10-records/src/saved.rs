@@ -39,7 +39,8 @@ impl SavedMessage {
             let text = fields.get(key).and_then(Value::as_str);
             text.ok_or_else(|| format!("{key} is missing or is not a string"))
         };
-        let (payload, encoding) = (text("payload")?, text("payload_encoding")?);
+        let payload = text("payload")?;
+        let encoding = text("payload_encoding")?;
         let body = decode_payload(payload, encoding).map_err(|_| match encoding {
             "base64" => "payload is not valid base64",
             _ => "payload_encoding is neither string nor base64",

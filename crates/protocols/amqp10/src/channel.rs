@@ -182,9 +182,10 @@ impl Channel {
             let later = &tags[tags.partition_point(|range| range.end <= own.start)..];
             for range in later.iter().take_while(|range| range.start < own.end) {
                 let id = |tag: u64| (run.first + tag - own.start) as u32;
-                let (first, last) =
-                    (id(range.start.max(own.start)), id(range.end.min(own.end) - 1));
-                let (last, state) = (Some(last), Some(DeliveryState::Released));
+                let first = id(range.start.max(own.start));
+                let last = id(range.end.min(own.end) - 1);
+                let last = Some(last);
+                let state = Some(DeliveryState::Released);
                 Disposition { role: Role::Sender, first, last, state, ..Disposition::default() }
                     .put(out.buf(), self.number);
             }

@@ -83,8 +83,8 @@ impl Connection {
         out: &mut Output,
         work: impl FnOnce(&mut Control, &mut Context<'_, B>) -> Handled,
     ) {
-        let (control, cx) =
-            (&mut self.control, &mut Context { shared: &mut self.shared, broker, out, now });
+        let control = &mut self.control;
+        let cx = &mut Context { shared: &mut self.shared, broker, out, now };
         if let Err(fault) = work(control, cx).and_then(|()| control.flush(cx)) {
             control.fail(&fault, cx);
         }
@@ -462,7 +462,8 @@ impl Control {
     }
 
     fn tick_running<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        let (now, wants_read) = (cx.now, self.wants_read(cx.shared));
+        let now = cx.now;
+        let wants_read = self.wants_read(cx.shared);
         let input = cx.shared.core.track_backpressure(wants_read, cx.out, now);
         let due = match cx.shared.core.tick(&mut cx.shared.client, cx.out, now) {
             Ok(due) => due,

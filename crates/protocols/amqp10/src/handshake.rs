@@ -148,7 +148,8 @@ impl Handshake {
         sasl: Sasl<'_>,
         cx: &mut Context<'_, B>,
     ) -> Result<(), Refusal> {
-        let (shared, out) = (&mut *cx.shared, &mut *cx.out);
+        let shared = &mut *cx.shared;
+        let out = &mut *cx.out;
         let response = match (&self, sasl) {
             (Self::SaslInit, Sasl::Init(init)) => {
                 let offered = mechanisms(shared).into_iter().find(|it| *it == init.mechanism);

@@ -57,8 +57,15 @@ enum Wait {
 
 impl Job {
     pub(crate) fn new(key: ChannelKey, handle: u32, ops: Vec<Op>) -> Self {
-        let (operations, declarer, results) = Default::default();
-        Self { key, handle, ops: ops.into(), wait: None, operations, declarer, results }
+        Self {
+            key,
+            handle,
+            ops: ops.into(),
+            wait: None,
+            operations: Operations::default(),
+            declarer: Declarer::default(),
+            results: Results::default(),
+        }
     }
 
     /// Runs the operations as far as possible, and returns whether all are complete. The first call
@@ -212,7 +219,8 @@ impl Job {
 }
 
 fn declare_temporary<B: Broker>(name: &Arc<str>, cx: &Context<'_, B>) -> Result<Call, BrokerError> {
-    let (client, topology) = (&cx.shared.client, cx.broker.topology());
+    let client = &cx.shared.client;
+    let topology = cx.broker.topology();
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", QueueKind::Classic.name());
     let declare = QueueDeclare {

@@ -106,7 +106,8 @@ impl LateLogin {
         if self.login.is_none()
             && let Some((user, vhost)) = cx.shared.bus.as_ref().and_then(|bus| bus.tokens.owner())
         {
-            let (credentials, vhost) = (LoginCredentials::verified(user), Arc::clone(vhost));
+            let credentials = LoginCredentials::verified(user);
+            let vhost = Arc::clone(vhost);
             self.login = Some(Login::start(credentials, Some(vhost), client, cx.broker, cx.now));
         }
         let Some(login) = &mut self.login else { return Ok(false) };

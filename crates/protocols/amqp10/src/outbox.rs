@@ -74,7 +74,9 @@ impl<T> Outbox<T> {
         if n_scheduled > 0 {
             admit_scheduled(n_scheduled, &self.place, &cx.shared.client, &*cx.broker)?;
         }
-        let (first_tag, mut ids, mut result) = (self.last_tag + 1, Vec::new(), Ok(()));
+        let first_tag = self.last_tag + 1;
+        let mut ids = Vec::new();
+        let mut result = Ok(());
         for payload in messages {
             let is_first = self.last_tag < first_tag;
             match self.publish_one(payload, is_first, None, stats, cx) {
@@ -132,12 +134,14 @@ impl<T> Outbox<T> {
             Some((_, sections)) => sections.view(),
             None => sections_of(&converted)?,
         };
-        let (message, parts) = ((&self.address[..], &converted, sections), (client, stats));
+        let message = (&self.address[..], &converted, sections);
+        let parts = (client, stats);
         publish_converted(&mut self.publisher, message, None, parts, work, cx.broker, cx.now)
             .map_err(|error| match ErrorReply::from(error) {
                 reply if reply.code == ReplyCode::NOT_FOUND => entity_not_found(&self.place.name),
                 reply if reply.code == ReplyCode::PRECONDITION_FAILED => {
-                    let (topology, vhost) = (cx.broker.topology(), &cx.shared.client.vhost);
+                    let topology = cx.broker.topology();
+                    let vhost = &cx.shared.client.vhost;
                     let status = access::check_place(&self.place, Role::Sender, &topology, vhost);
                     status.err().unwrap_or_else(|| reply.into())
                 }

@@ -101,7 +101,8 @@ pub(crate) fn put_outcome(
     channel: u16,
     out: &mut Output,
 ) {
-    let (last, state) = ((n > 1).then(|| first.wrapping_add(n - 1)), Some(state));
+    let last = (n > 1).then(|| first.wrapping_add(n - 1));
+    let state = Some(state);
     Disposition { role: Role::Receiver, first, last, settled: true, state, batchable: false }
         .put(out.buf(), channel);
 }

@@ -156,7 +156,8 @@ impl Responder {
         else {
             unreachable!("only a request that schedules messages gets confirms");
         };
-        let (publisher, stats) = (&mut outbox.publisher, &mut self.stats);
+        let publisher = &mut outbox.publisher;
+        let stats = &mut self.stats;
         match unstored {
             Some(why) => publisher.on_unstored(confirm, why, client, stats, broker),
             None => publisher.on_confirm(confirm, client, stats),

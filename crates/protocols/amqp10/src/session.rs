@@ -59,20 +59,18 @@ pub(crate) struct Amqp10Session {
 
 impl Amqp10Session {
     pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
-        let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
-        let (confirmed, settled_runs) = Default::default();
         Self {
             key,
             channel,
             is_counted: false,
-            links,
-            by_serial,
-            by_consumer,
-            marked,
-            starved,
-            answering,
-            confirmed,
-            settled_runs,
+            links: BTreeMap::new(),
+            by_serial: BTreeMap::new(),
+            by_consumer: BTreeMap::new(),
+            marked: BTreeSet::new(),
+            starved: BTreeSet::new(),
+            answering: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
+            settled_runs: Vec::new(),
             charge: ObjectCharge::default(),
         }
     }
@@ -93,7 +91,8 @@ impl Amqp10Session {
         frame: &[u8],
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let (handle, links_max) = (attach.handle, cx.shared.settings.section.link_max_per_session);
+        let handle = attach.handle;
+        let links_max = cx.shared.settings.section.link_max_per_session;
         if handle >= links_max {
             let text =
                 format!("handle {handle} exceeds the limit of {links_max} links per session");
@@ -478,7 +477,8 @@ impl Amqp10Session {
         let Some(own) = self.links.get(&handle).map(|it| &it.identity) else { return Ok(()) };
         let pair_handle =
             self.find_reply_link(|link| own.pairs_with(link, cx.shared.terms.dialect.pairing()));
-        let (mut requests, mut pair) = (None, None);
+        let mut requests = None;
+        let mut pair = None;
         for (at, link) in &mut self.links {
             match &mut link.state {
                 State::Incoming(it) if *at == handle => requests = it.requests(),
@@ -609,7 +609,8 @@ impl Amqp10Session {
         for link in self.links.values_mut() {
             link.release(Ending::Session, &mut self.channel, cx);
         }
-        let (client, consumers) = (&mut cx.shared.client, self.by_consumer.len() as u32);
+        let client = &mut cx.shared.client;
+        let consumers = self.by_consumer.len() as u32;
         if self.is_counted {
             let call = Call::CloseChannel { user: client.user_name.clone(), consumers };
             client.call(self.key, call, cx.broker);

@@ -209,7 +209,8 @@ impl<B: Broker> Context<'_, B> {
 
     /// Lets the dialect plan with a view of the topology.
     pub(crate) fn plan<T>(&mut self, plan: impl FnOnce(&PlanContext<'_>) -> T) -> T {
-        let (random, shared) = (self.broker.random(), &*self.shared);
+        let random = self.broker.random();
+        let shared = &*self.shared;
         let topology = self.broker.topology();
         plan(&PlanContext {
             access: Access::new(&shared.client, &topology),

@@ -24,7 +24,8 @@ pub(crate) struct Filter<'a> {
 
 impl Filter<'_> {
     pub(crate) fn is_of_jms(self) -> bool {
-        let (code, name) = (self.descriptor.as_u64(), self.descriptor.as_text());
+        let code = self.descriptor.as_u64();
+        let name = self.descriptor.as_text();
         JMS_FILTERS.iter().any(|known| code == Some(known.0) || name == Some(known.1))
     }
 

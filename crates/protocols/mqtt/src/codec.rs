@@ -126,7 +126,8 @@ pub(crate) fn frame(input: &[u8]) -> Result<Option<Frame>, Fault> {
 
 /// Decodes the protocol name and level of a CONNECT, and leaves `body` behind them.
 pub(crate) fn decode_dialect(first: u8, body: &mut Cursor<'_>) -> Result<Dialect, Fault> {
-    let (name, level) = (body.binary()?, body.u8()?);
+    let name = body.binary()?;
+    let level = body.u8()?;
     let version = version_of(first, name, level & !BRIDGE)?;
     Ok(Dialect { version, is_bridge: level & BRIDGE != 0 && version != Version::V5 })
 }
@@ -148,8 +149,10 @@ fn version_of(first: u8, name: &[u8], level: u8) -> Result<Version, Fault> {
 pub(crate) fn decode_connect(version: Version, mut body: Cursor<'_>) -> Result<Connect<'_>, Fault> {
     let flags = body.u8()?;
     let has = |bit: u8| flags & bit != 0;
-    let (will_qos, has_will, has_password, has_user) =
-        (flags >> 3 & 3, has(0x04), has(0x40), has(0x80));
+    let will_qos = flags >> 3 & 3;
+    let has_will = has(0x04);
+    let has_password = has(0x40);
+    let has_user = has(0x80);
     let has_meaningless_bits = has(0x01) || !has_will && has(0x38);
     if has_meaningless_bits && version == Version::V5
         || has_will && will_qos == 3
@@ -163,7 +166,8 @@ pub(crate) fn decode_connect(version: Version, mut body: Cursor<'_>) -> Result<C
     let mut will = None;
     if has_will {
         let properties = read_properties(version, &mut body, Ids::WILL)?;
-        let (topic, payload) = (topic::check_name(body.name()?)?, body.binary()?);
+        let topic = topic::check_name(body.name()?)?;
+        let payload = body.binary()?;
         will = Some(Message { topic, qos: will_qos, retain: has(0x20), properties, payload });
     }
     let user = has_user.then(|| body.name()).transpose()?;
@@ -218,7 +222,9 @@ fn read_echoed_id(version: Version, body: &mut Cursor<'_>) -> Result<u16, Fault>
 
 #[inline]
 fn decode_publish(version: Version, first: u8, mut body: Cursor<'_>) -> Result<Publish<'_>, Fault> {
-    let (qos, is_dup, retain) = (first >> 1 & 3, first & 0x08 != 0, first & 1 != 0);
+    let qos = first >> 1 & 3;
+    let is_dup = first & 0x08 != 0;
+    let retain = first & 1 != 0;
     if qos == 3 || qos == 0 && is_dup {
         return Err(Fault::malformed("invalid publish flags"));
     }
@@ -256,7 +262,8 @@ fn decode_subscribe(version: Version, mut body: Cursor<'_>) -> Result<Packet<'_>
     let properties = read_properties(version, &mut body, Ids::SUBSCRIBE)?;
     let subscription_id = properties.number(properties::SUBSCRIPTION_ID).unwrap_or(0);
     let filters = read_list(body, |body| {
-        let (filter, bits) = (topic::check_filter(body.name()?)?, body.u8()?);
+        let filter = topic::check_filter(body.name()?)?;
+        let bits = body.u8()?;
         // Before MQTT 5 the other bits are reserved.
         let bits = if version == Version::V5 { bits } else { bits & 3 };
         let options = Options {

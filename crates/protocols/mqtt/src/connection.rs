@@ -303,7 +303,8 @@ impl Protocol for Connection {
             self.stop(ConnectionEnd::WrongProtocol, WillFate::Discard, broker, out);
         }
         self.client.budget.begin_turn();
-        let (mut framer, mut used) = (std::mem::take(&mut self.framer), 0);
+        let mut framer = std::mem::take(&mut self.framer);
+        let mut used = 0;
         let result = self.read((&mut framer, input, &mut used), broker, out);
         self.framer = framer;
         self.client.counters.bytes_received += used as u64;
@@ -383,8 +384,8 @@ impl Protocol for Connection {
 
     #[inline]
     fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
-        let (exchange, counters) =
-            (&*self.hub.settings.exchange, &mut self.client.counters.messages);
+        let exchange = &*self.hub.settings.exchange;
+        let counters = &mut self.client.counters.messages;
         let found = self.conversation.recipient(exchange, self.version, counters, out, self.now);
         found.is_some_and(|(deliveries, mut to)| deliveries.deliver(delivery, &mut to))
     }

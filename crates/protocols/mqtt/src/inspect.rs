@@ -65,14 +65,16 @@ impl Inspector {
     #[must_use]
     pub fn totals(&self) -> StoreTotals {
         let store = self.0.lock();
-        let (retained, wills) = (store.index.usage(Kind::Retained), store.index.usage(Kind::Will));
+        let retained = store.index.usage(Kind::Retained);
+        let wills = store.index.usage(Kind::Will);
         StoreTotals { n_retained: retained.n, retained_bytes: retained.bytes, n_wills: wills.n }
     }
 
     /// Returns all sessions, by client id.
     #[must_use]
     pub fn sessions(&self) -> Vec<StoredSession> {
-        let (mut sessions, expiry_s_max) = (Vec::new(), self.expiry_s_max());
+        let mut sessions = Vec::new();
+        let expiry_s_max = self.expiry_s_max();
         self.scan(Kind::Session, "", |client_id, value| {
             if let Some(Value::Session(record)) = value {
                 sessions.push(session_view(Arc::clone(client_id), record, expiry_s_max));

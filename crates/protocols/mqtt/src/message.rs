@@ -110,7 +110,9 @@ impl<'a> Section<'a> {
         let publisher = has(PUBLISHER).then(|| rest.binary()).transpose().ok()?;
         let topic = has(TOPIC).then(|| rest.binary()).transpose().ok()?;
         let marks = Marks { version, is_copy: has(COPY), publisher };
-        let (qos, expires, properties) = (flags & QOS, has(EXPIRES), Properties(rest.0));
+        let qos = flags & QOS;
+        let expires = has(EXPIRES);
+        let properties = Properties(rest.0);
         Some(Self { qos, expires, marks, topic, properties })
     }
 }

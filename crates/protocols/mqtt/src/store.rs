@@ -93,25 +93,24 @@ pub(crate) struct Slot {
 
 impl Store {
     pub(crate) fn new(vhost: Arc<str>, token: u64, bell: Arc<Bell>) -> Self {
-        let (tables, clock, n_retained_changes, presences) = Default::default();
-        let (index, journal) = (Index::new(token), Journal::new(vhost, bell));
-        let (stream, is_retired, tombstone_bytes) = (None, false, 0);
+        let index = Index::new(token);
+        let journal = Journal::new(vhost, bell);
         Self {
             search_turns: SearchTurns::default(),
             token,
-            tables,
-            clock,
+            tables: Default::default(),
+            clock: 0,
             clock_at_takeover: 0,
-            n_retained_changes,
-            tombstone_bytes,
-            stream,
-            is_retired,
+            n_retained_changes: 0,
+            tombstone_bytes: 0,
+            stream: None,
+            is_retired: false,
             n_discards: 0,
             local_replays: BTreeMap::new(),
             storage: RetainedStorage::default(),
             index,
             journal,
-            presences,
+            presences: Presences::default(),
         }
     }
 
@@ -349,7 +348,8 @@ impl Store {
 
     /// Takes the next entries to write, with the ticket that they complete.
     pub(crate) fn take_batch(&mut self) -> (Vec<Entry>, Ticket) {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while entries.len() < BATCH_ENTRIES_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some((kind, key)) = self.journal.pop()

@@ -115,7 +115,8 @@ impl StoreWorker {
     /// Drops a shard whose stream has been deleted, and starts its successor if there is work.
     fn drop_if_retired(&mut self, number: u32, hub: &Hub, topology: &Topology) {
         let Some(shard) = self.shards.get(&number) else { return };
-        let (vhost, store) = (Arc::clone(&shard.vhost), hub.store(&shard.vhost, topology));
+        let vhost = Arc::clone(&shard.vhost);
+        let store = hub.store(&shard.vhost, topology);
         if Arc::ptr_eq(&store, &shard.store) {
             return;
         }

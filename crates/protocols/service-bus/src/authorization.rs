@@ -165,7 +165,8 @@ impl SealedRules {
     /// Encrypts the rules of an entity in the vhost of `key`.
     pub(crate) fn seal(rules: &[AuthorizationRule], entity: &str, key: &SasKey) -> Self {
         let json = serde_json::Value::from_iter(rules.iter().map(AuthorizationRule::to_json));
-        let (context, mut bytes) = (context_of(entity, key), json.to_string().into_bytes());
+        let context = context_of(entity, key);
+        let mut bytes = json.to_string().into_bytes();
         // A nonce that follows from the content needs no randomness, and repeats only with it.
         let tag = hmac::sign(&key.derive("nonce"), &[context.as_bytes(), &bytes].concat());
         let mut nonce = [0; NONCE_LEN];

@@ -65,7 +65,8 @@ pub fn read(text: &str) -> Result<Vec<Declaration>, String> {
 
 /// Replaces each comma before a closing bracket with a space, so that errors keep their positions.
 fn blank_trailing_commas(json: &mut [u8]) {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     let mut last_comma = None;
     for at in 0..json.len() {
         match json[at] {

@@ -73,7 +73,8 @@ pub fn expiring_topics(vhost: &Vhost) -> Vec<ExpiringTopic> {
 /// Returns the queues of a vhost. Both ends of a forwarding are always in use.
 #[must_use]
 pub fn expiring(vhost: &Vhost) -> Vec<Expiring> {
-    let (mut all, mut targets) = (Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut targets = BTreeSet::new();
     for queue in vhost.queues().filter(|queue| is_service_bus(queue)) {
         match queue.forward_target() {
             Some(target) => _ = targets.insert(target_name(&target).to_owned()),

@@ -89,7 +89,8 @@ impl Planner<'_> {
 
     /// Replaces the properties of a queue.
     pub fn update_queue(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
-        let (queue, mut plan) = (read::queue(self.vhost, name)?, EntityPlan::default());
+        let queue = read::queue(self.vhost, name)?;
+        let mut plan = EntityPlan::default();
         self.put_queue(&mut plan, &queue.name, description, &Parent::None)?;
         Ok(plan)
     }
@@ -124,7 +125,8 @@ impl Planner<'_> {
 
     /// Replaces the properties of a topic, and passes its TTL on to its subscriptions.
     pub fn update_topic(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, name)?, EntityPlan::default());
+        let topic = read::topic(self.vhost, name)?;
+        let mut plan = EntityPlan::default();
         let old = Description::of_topic(topic);
         description.check()?;
         check_unchanged(&old, description)?;
@@ -132,8 +134,8 @@ impl Planner<'_> {
         if old.default_ttl_ms != description.default_ttl_ms {
             let subscriptions = read::subscriptions(self.vhost, name)?;
             for (_, queue) in subscriptions.into_iter().filter(|(_, it)| is_service_bus(it)) {
-                let (own, forward) =
-                    (Description::of_queue(queue, self.vhost), queue.forward_target());
+                let own = Description::of_queue(queue, self.vhost);
+                let forward = queue.forward_target();
                 let new =
                     own.queue_arguments(&queue.name, forward.as_ref(), description.default_ttl_ms);
                 self.put(&mut plan, &queue.name, new)?;
@@ -149,12 +151,14 @@ impl Planner<'_> {
 
     /// Deletes a topic and its subscriptions.
     pub fn delete_topic(&self, name: &str) -> Result<EntityPlan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, name)?, EntityPlan::default());
+        let topic = read::topic(self.vhost, name)?;
+        let mut plan = EntityPlan::default();
         plan.need(Permission::Configure, ResourceKind::Exchange, &topic.name);
         for (_, queue) in read::subscription_queues(self.vhost, topic) {
             self.remove_queue(&mut plan, queue);
         }
-        let (vhost, name) = (Arc::clone(&topic.vhost), Arc::clone(&topic.name));
+        let vhost = Arc::clone(&topic.vhost);
+        let name = Arc::clone(&topic.name);
         self.push(&mut plan, Command::DeleteExchange { vhost, name, if_unused: false });
         Ok(plan)
     }
@@ -194,8 +198,17 @@ impl Planner<'_> {
         if read::entity(self.vhost, &path).is_none() {
             plan.creation = self.creation(&path, &plan.commands);
         }
-        let (vhost, name, kind) = (Arc::clone(&topic.vhost), path.into(), ResourceKind::Queue);
-        self.push(&mut plan, ArgumentsSpec { vhost, name, kind, id: None, arguments });
+        let kind = ResourceKind::Queue;
+        self.push(
+            &mut plan,
+            ArgumentsSpec {
+                vhost: Arc::clone(&topic.vhost),
+                name: path.into(),
+                kind,
+                id: None,
+                arguments,
+            },
+        );
         Ok(plan)
     }
 
@@ -206,14 +219,16 @@ impl Planner<'_> {
         name: &str,
         description: &Description,
     ) -> Result<EntityPlan, Error> {
-        let ((topic, queue), mut plan) = (self.subscription(topic, name)?, EntityPlan::default());
+        let (topic, queue) = self.subscription(topic, name)?;
+        let mut plan = EntityPlan::default();
         self.put_queue(&mut plan, &queue.name, description, &Parent::Topic(topic))?;
         Ok(plan)
     }
 
     /// Deletes a subscription, also one whose creation was interrupted.
     pub fn delete_subscription(&self, topic: &str, name: &str) -> Result<EntityPlan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, topic)?, EntityPlan::default());
+        let topic = read::topic(self.vhost, topic)?;
+        let mut plan = EntityPlan::default();
         let path = subscription_queue(&topic.name, name);
         let queue = if name.contains('/') { None } else { read::any_queue(self.vhost, &path) };
         self.remove_queue(&mut plan, queue.ok_or(Error::NotFound(path))?);
@@ -227,8 +242,8 @@ impl Planner<'_> {
         subscription: &str,
         rule: &Rule,
     ) -> Result<EntityPlan, Error> {
-        let ((topic, queue), mut plan) =
-            (self.subscription(topic, subscription)?, EntityPlan::default());
+        let (topic, queue) = self.subscription(topic, subscription)?;
+        let mut plan = EntityPlan::default();
         if read::bindings(self.vhost, topic, &queue.name).any(|it| is_named(&it, &rule.name)) {
             return Err(Error::Exists(read::rule_path(&queue.name, &rule.name)));
         }
@@ -265,7 +280,8 @@ impl Planner<'_> {
             let owner = queue.name.strip_suffix(DEAD_LETTERS).unwrap_or(&queue.name);
             let owner = self.vhost.queue(owner).filter(|owner| is_service_bus(owner));
             if !owner.is_some_and(|owner| read::is_complete(owner)) {
-                let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+                let vhost = Arc::clone(&queue.vhost);
+                let name = Arc::clone(&queue.name);
                 self.push(&mut plan, Command::DeleteQueue { vhost, name, id: Some(queue.id) });
             }
         }
@@ -374,7 +390,8 @@ impl Planner<'_> {
         let letters = self.vhost.queue(&dead_letter_queue(&queue.name)).map(|it| &**it);
         for queue in letters.filter(|it| is_service_bus(it)).into_iter().chain([queue]) {
             plan.need(Permission::Configure, ResourceKind::Queue, &queue.name);
-            let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+            let vhost = Arc::clone(&queue.vhost);
+            let name = Arc::clone(&queue.name);
             self.push(plan, Command::DeleteQueue { vhost, name, id: Some(queue.id) });
         }
     }
@@ -385,8 +402,8 @@ impl Planner<'_> {
         new: &[Rule],
     ) -> Result<EntityPlan, Error> {
         read::rule(self.vhost, topic, subscription, name)?;
-        let ((topic, queue), mut plan) =
-            (self.subscription(topic, subscription)?, EntityPlan::default());
+        let (topic, queue) = self.subscription(topic, subscription)?;
+        let mut plan = EntityPlan::default();
         self.replace_rules(&mut plan, (topic, &queue.name), new, |old| is_named(old, name))?;
         Ok(plan)
     }

@@ -100,7 +100,8 @@ impl SasKey {
     #[must_use]
     pub fn sign(&self, resource_uri: &str, expires_at_s: u64) -> String {
         let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let (resource, name) = (encode(resource_uri), encode(&self.name));
+        let resource = encode(resource_uri);
+        let name = encode(&self.name);
         let tag = hmac::sign(&self.secret, format!("{resource}\n{expires_at_s}").as_bytes());
         let signature = encode(&STANDARD.encode(tag));
         format!("{PREFIX}sr={resource}&sig={signature}&se={expires_at_s}&skn={name}")
@@ -170,7 +171,8 @@ impl SasKeys {
     ) -> Result<Grant, TokenError> {
         let [resource, signature, expiry, name] = fields(token).ok_or(TokenError::Malformed)?;
         let expires_at_s: u64 = expiry.parse().map_err(|_| TokenError::Malformed)?;
-        let (uri, name) = (decode(resource)?, decode(name)?);
+        let uri = decode(resource)?;
+        let name = decode(name)?;
         let signature = STANDARD.decode(&*decode(signature)?).map_err(|_| TokenError::Malformed)?;
         let signed = format!("{resource}\n{expiry}");
         let has_signed = |key: &hmac::Key| hmac::verify(key, signed.as_bytes(), &signature).is_ok();

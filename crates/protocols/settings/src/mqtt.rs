@@ -157,8 +157,8 @@ impl Mqtt {
     /// Validates the section, apart from the TLS settings that it shares with AMQP.
     pub fn validate(&self) -> Result<(), InvalidKey> {
         let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
-        let (sizes, proxies) =
-            ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
+        let sizes = "expected 1 to 268435460 bytes";
+        let proxies = "requires mqtt.proxy_protocol = true";
         for (is_valid, key, reason) in [
             (
                 (1..=255).contains(&self.exchange.len()),

@@ -97,7 +97,8 @@ impl Stomp {
         turn: &mut Turn<'_, B>,
     ) -> Outcome<Option<Halt>> {
         *rest = &rest[padding_len(rest)..];
-        let (is_open, settings) = (matches!(self.phase, Phase::Running), &self.terms.settings);
+        let is_open = matches!(self.phase, Phase::Running);
+        let settings = &self.terms.settings;
         let (version, bytes_max) = if is_open {
             (Some(self.terms.version), settings.max_frame_size.0 as usize)
         } else {

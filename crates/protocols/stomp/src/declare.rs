@@ -60,7 +60,8 @@ pub(crate) fn subscription_queue(
     frame: Frame<'_>,
     random: [u8; 16],
 ) -> Outcome<(String, TopologyRequest)> {
-    let (durable, chosen) = (is_durable(frame), frame.text("x-queue-name")?);
+    let durable = is_durable(frame);
+    let chosen = frame.text("x-queue-name")?;
     let is_shared = matches!(destination, Destination::Topic(_)) && (durable || chosen.is_some());
     let name = match chosen {
         Some(name) if (1..=SHORT_STRING_MAX).contains(&name.len()) => name.into_owned(),

@@ -26,8 +26,13 @@ impl Fault {
     /// Refuses one frame, which has had no effect.
     // rabbitmq: the connection stays open, although the specification would close it
     pub(crate) fn refuse(message: &str, detail: impl Into<String>) -> Box<Self> {
-        let (message, detail) = (message.to_owned(), detail.into());
-        Box::new(Self { message, detail, receipt: None, subscription: None, end: None })
+        Box::new(Self {
+            message: message.to_owned(),
+            detail: detail.into(),
+            receipt: None,
+            subscription: None,
+            end: None,
+        })
     }
 
     /// Closes the connection.

@@ -185,8 +185,8 @@ impl Splitter {
             Some(_) => return Err(malformed("The body is longer than its content-length")),
         }
         let command = input[..head.lines_start].trim_ascii_end();
-        let (lines, body) =
-            (&input[head.lines_start..head.lines_end], &input[head.body_start..end]);
+        let lines = &input[head.lines_start..head.lines_end];
+        let body = &input[head.body_start..end];
         Ok(Some((Frame { command, lines, body, version }, end + 1)))
     }
 
@@ -268,7 +268,8 @@ fn unescape(raw: &[u8]) -> Option<Cow<'_, [u8]>> {
     if memchr(b'\\', raw).is_none() {
         return Some(raw.into());
     }
-    let (mut plain, mut bytes) = (Vec::with_capacity(raw.len()), raw.iter());
+    let mut plain = Vec::with_capacity(raw.len());
+    let mut bytes = raw.iter();
     while let Some(byte) = bytes.next() {
         plain.push(match byte {
             b'\\' => match bytes.next()? {

@@ -169,7 +169,8 @@ impl StompSession {
         frame: Frame<'_>,
         cx: &mut Context<'_, B>,
     ) -> Outcome {
-        let (mut receipt, transaction) = (frame.get("receipt"), frame.get("transaction"));
+        let mut receipt = frame.get("receipt");
+        let transaction = frame.get("transaction");
         let result = match (frame.command, transaction.as_deref()) {
             (b"SEND", None) => self.send(frame, cx),
             (b"SEND", Some(id)) => {
@@ -359,7 +360,8 @@ impl StompSession {
     /// Publishes a SEND at once if its queues exist and its permissions are known.
     fn send<B: Broker>(&mut self, frame: Frame<'_>, cx: &mut Context<'_, B>) -> Outcome {
         let header = destination::header(frame)?;
-        let (destination, mut needed) = (Destination::parse(&header)?, Vec::new());
+        let destination = Destination::parse(&header)?;
+        let mut needed = Vec::new();
         if let Destination::Queue(name) = &destination
             && !self.has_queue(name, cx)
         {
@@ -396,7 +398,8 @@ impl StompSession {
     }
 
     fn has_queue<B: Broker>(&mut self, name: &str, cx: &Context<'_, B>) -> bool {
-        let (known, version) = (&mut self.known_queue, cx.broker.routing_version());
+        let known = &mut self.known_queue;
+        let version = cx.broker.routing_version();
         if known.0 != name || known.1 != version {
             if Access::new(cx.client, &cx.broker.topology()).find_queue(name).is_none() {
                 return false;
@@ -515,7 +518,8 @@ impl StompSession {
     }
 
     fn settle<B: Broker>(&mut self, settle: &Settle, cx: &mut Context<'_, B>) -> Outcome {
-        let (subscriber, cx) = (&mut self.subscriber, &mut cx.for_subscriber(&mut self.stats));
+        let subscriber = &mut self.subscriber;
+        let cx = &mut cx.for_subscriber(&mut self.stats);
         self.subscriptions.take_earlier(settle, |tag| {
             // It fails only for a delivery that the broker has taken back.
             _ = subscriber.settle(Tags::One(tag), settle.how, cx);
@@ -525,12 +529,14 @@ impl StompSession {
 
     fn plan_subscribe<B: Broker>(&mut self, frame: Frame<'_>, cx: &mut Context<'_, B>) -> Outcome {
         let header = destination::header(frame)?;
-        let (destination, tag) = (Destination::parse(&header)?, subscriptions::tag_of(frame)?);
+        let destination = Destination::parse(&header)?;
+        let tag = subscriptions::tag_of(frame)?;
         if self.subscriptions.get(&tag).is_some() {
             let detail = format!("A subscription identified by '{tag}' already exists.");
             return Err(Fault::fatal("Duplicated subscription identifier", detail));
         }
-        let (ack, arguments) = (AckMode::of(frame)?, declare::consumer_arguments(frame)?);
+        let ack = AckMode::of(frame)?;
+        let arguments = declare::consumer_arguments(frame)?;
         let prefetch = frame.number::<u64>("prefetch-count")?;
         let prefetch = prefetch.map(|count| u16::try_from(count).unwrap_or(u16::MAX));
         let [exchange, key] = destination.address(&cx.terms.settings.default_topic_exchange);
@@ -547,7 +553,8 @@ impl StompSession {
             }
         };
         let is_missing = declare.is_some() && !self.has_queue(&queue, cx);
-        let (queue, owns_queue) = (Arc::<str>::from(queue), !exchange.is_empty());
+        let queue = Arc::<str>::from(queue);
+        let owns_queue = !exchange.is_empty();
         // A missing exchange must leave no durable queue behind.
         let check =
             owns_queue.then(|| TopologyRequest::CheckExchange { name: exchange.to_owned() });
@@ -600,9 +607,11 @@ impl StompSession {
         };
         self.ops.push_back(Op::Unsubscribe(tag));
         if *owns_queue && declare::is_durable(frame) {
-            let (name, conditions) = (queue.to_string(), DeleteConditions::default());
-            self.ops
-                .push_back(Op::Topology(TopologyRequest::DeleteQueue { name, conditions }.into()));
+            let name = queue.to_string();
+            self.ops.push_back(Op::Topology(
+                TopologyRequest::DeleteQueue { name, conditions: DeleteConditions::default() }
+                    .into(),
+            ));
         }
         Ok(())
     }
@@ -724,8 +733,8 @@ impl StompSession {
     }
 
     pub(crate) fn info(&mut self, consumers: &Consumers) -> ChannelInfo {
-        let (subscriber, uncommitted) =
-            (self.subscriber.info(consumers), self.transactions.counts());
+        let subscriber = self.subscriber.info(consumers);
+        let uncommitted = self.transactions.counts();
         self.stats.flush();
         ChannelInfo {
             key: self.key,

@@ -55,7 +55,8 @@ impl Chunk {
         run: &Delivery,
         out: &mut Output,
     ) -> Self {
-        let (start, first_offset) = (out.total(), run.first_seq.index());
+        let start = out.total();
+        let first_offset = run.first_seq.index();
         let buffer = out.buf();
         let frame_at = buffer.len();
         buffer.put_u32(0);
@@ -106,7 +107,8 @@ impl Chunk {
         let full_at = self.end + (CHUNK_BYTES_MAX - self.data_bytes()) as u64;
         let frame_at = out.buf().len() - self.buffered_bytes;
         let mut hasher = crc32fast::Hasher::new_with_initial(self.checksum);
-        let (mut hashed, mut n_added) = (out.buf().len(), 0);
+        let mut hashed = out.buf().len();
+        let mut n_added = 0;
         while n_added < n_wanted && out.total() < full_at {
             let record = run.block.record(run.first + n_added);
             let body = record.body();

@@ -162,7 +162,8 @@ impl<'a> Command<'a> {
             }
             key::HEARTBEAT => Self::Heartbeat,
             CONSUMER_UPDATE_RESPONSE => {
-                let (correlation, _code) = (fields.u32()?, fields.u16()?);
+                let correlation = fields.u32()?;
+                let _code = fields.u16()?;
                 Self::ConsumerUpdated { correlation, start: take_start(&mut fields) }
             }
             _ => {

@@ -88,7 +88,8 @@ impl Stream {
         turn: &mut Turn<'_, B>,
     ) -> Result<Option<Halt>, Ending> {
         let Some(len) = announced_len(rest) else { return Ok(Some(Halt::NeedsInput)) };
-        let (size, max) = ((len - SIZE_BYTES) as u64, self.frame_bytes_max());
+        let size = (len - SIZE_BYTES) as u64;
+        let max = self.frame_bytes_max();
         if size > max {
             let reason = format!("frame too large: {size} bytes, and the limit is {max}");
             return Err(self.shared.context(turn).close(Code::FrameTooLarge, &reason));

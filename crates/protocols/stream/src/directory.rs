@@ -40,7 +40,8 @@ impl<'a> Directory<'a> {
     pub(crate) fn route(&self, exchange: &str, key: &str) -> Result<Vec<Arc<str>>, Refusal> {
         self.access.check_exchange(Permission::Write, exchange)?;
         let vhost = self.topology.vhost(self.access.vhost_name()).ok_or(Code::NoStream)?;
-        let (keys, mut routed) = ([key.as_bytes()], Routed::new(0));
+        let keys = [key.as_bytes()];
+        let mut routed = Routed::new(0);
         if !vhost.route(
             exchange,
             &Routable::from_keys(&keys),

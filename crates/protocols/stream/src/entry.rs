@@ -103,7 +103,8 @@ impl EntryWriter {
             return true;
         }
         // Other protocols promise that the broker has verified this property.
-        let (mut head, mut anonymous) = (message.head, Vec::new());
+        let mut head = message.head;
+        let mut anonymous = Vec::new();
         if head.properties.user_id.take().is_none() {
             return false;
         }
@@ -120,7 +121,8 @@ impl EntryWriter {
     ) -> bool {
         let options = InboundOptions { allow_any_annotation: true, ..InboundOptions::default() };
         let Ok(converted) = self.inbound.convert(message, &options) else { return false };
-        let (properties, body) = (converted.properties, converted.body);
+        let properties = converted.properties;
+        let body = converted.body;
         encode_sections(filter_value, &self.content, converted.encoded_section, &mut self.sections)
             .is_some_and(|sections| store(RecordParts { properties, sections, body }))
     }

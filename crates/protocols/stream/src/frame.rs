@@ -243,7 +243,8 @@ impl<'a> FrameWriter<'a> {
         items: impl IntoIterator<Item = T>,
         mut put: impl FnMut(&mut Self, T) -> &mut Self,
     ) -> &mut Self {
-        let (at, mut n_items) = (self.buffer.len(), 0_u32);
+        let at = self.buffer.len();
+        let mut n_items = 0_u32;
         self.u32(0);
         for item in items {
             put(self, item);

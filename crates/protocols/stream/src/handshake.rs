@@ -130,7 +130,8 @@ impl Handshake {
                 if !self.advance_login(id, Code::VhostRefused, cx)? {
                     return Ok(Progress::Waiting);
                 }
-                let (host, port) = (terms.address.host.as_str(), terms.address.port.to_string());
+                let host = terms.address.host.as_str();
+                let port = terms.address.port.to_string();
                 let address = [("advertised_host", host), ("advertised_port", &port)];
                 FrameWriter::response(id, Code::Ok, cx.out).map(address);
                 Step::Done

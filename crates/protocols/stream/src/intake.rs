@@ -161,7 +161,8 @@ impl Intake {
         publisher: &mut StreamPublisher,
         cx: &mut Context<'_, B>,
     ) {
-        let (id, count) = (entry.id, entry.batch.map_or(1, |header| header.n_messages));
+        let id = entry.id;
+        let count = entry.batch.map_or(1, |header| header.n_messages);
         self.writer.write(message, entry.filter_value, |parts| {
             let RecordParts { properties, sections, body } = parts;
             let permitted = match properties {

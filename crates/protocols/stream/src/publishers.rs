@@ -175,7 +175,8 @@ impl Publishers {
             Ok(()) => Ok(Progress::Done),
             Err(Stop::Malformed) => Err(Ending::malformed(key::PUBLISH)),
             Err(Stop::Paused(progress)) => {
-                let (n_entries, n_bytes) = (frame.n_entries, frame.entries.0.len());
+                let n_entries = frame.n_entries;
+                let n_bytes = frame.entries.0.len();
                 self.unfinished = Some(Unfinished { n_entries, n_bytes });
                 Ok(progress)
             }
@@ -308,7 +309,9 @@ fn put_errors<B: Broker>(
     code: Code,
     cx: &mut Context<'_, B>,
 ) -> Result<Progress, Ending> {
-    let (publisher, n_entries, mut n_refused) = (frame.publisher, frame.n_entries, 0_u32);
+    let publisher = frame.publisher;
+    let n_entries = frame.n_entries;
+    let mut n_refused = 0_u32;
     let entries = std::iter::from_fn(|| frame.take_entry()).inspect(|_| n_refused += 1);
     FrameWriter::new(key::PUBLISH_ERROR, cx.out)
         .u8(publisher)

@@ -275,7 +275,8 @@ impl Session {
         if !renewal.poll(id, cx)? {
             return Ok(Progress::Waiting);
         }
-        let (mut vhost_access, mut forbidden) = (Ok(()), BTreeSet::new());
+        let mut vhost_access = Ok(());
+        let mut forbidden = BTreeSet::new();
         let result = self.authorized(cx, |session, cx| {
             let topology = cx.broker.topology();
             let access = Access::new(cx.client, &topology);

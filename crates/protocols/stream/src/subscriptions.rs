@@ -90,7 +90,8 @@ impl Subscriptions {
         key: ChannelKey,
         cx: &mut Context<'_, B>,
     ) -> Result<(), Refusal> {
-        let (id, properties) = (fields.subscription, &fields.properties);
+        let id = fields.subscription;
+        let properties = &fields.properties;
         if self.by_id.contains_key(&id) {
             return Err(Code::SubscriptionExists.into());
         }

@@ -137,7 +137,8 @@ impl ProcessView {
     }
 
     pub(crate) fn resources(&self) -> Resources {
-        let (readings, thresholds) = (self.readings(), self.thresholds());
+        let readings = self.readings();
+        let thresholds = self.thresholds();
         Resources {
             memory_used: readings.memory_used,
             memory_limit: thresholds.memory,

@@ -107,9 +107,11 @@ impl Proposals {
         if only.if_empty && counts.ready > 0 {
             return Err(BrokerError::NotEmpty(queue.resource()));
         }
-        let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
+        let vhost = queue.vhost.clone();
+        let name = queue.name.clone();
         let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
-        let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+        let node = Arc::clone(&self.node);
+        let clock = Arc::clone(&self.clock);
         let on_error = move || {
             if only != DeleteConditions::default() {
                 node.abort_deletion(queue.id, clock.now());

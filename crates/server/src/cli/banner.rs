@@ -25,7 +25,8 @@ struct Account {
 /// Prints the banner, or logs a single line if the log format is JSON. The lines that other
 /// programs wait for follow in either format.
 pub(crate) fn show(server: &Server, warning: Option<String>) {
-    let (info, config) = (server.info(), Arc::clone(&server.live.config.borrow()));
+    let info = server.info();
+    let config = Arc::clone(&server.live.config.borrow());
     let mut printed = String::new();
     if config.log.format == LogFormat::Plain {
         let accounts = accounts(server, &info.default_user, &config.auth.loopback_users);
@@ -97,7 +98,8 @@ fn text(info: &ServerInfo, listeners: &[Listener], accounts: &[Account]) -> Stri
 
 /// Returns the label and URL of a listener.
 fn label_and_url(info: &ServerInfo, Listener { kind, address }: Listener) -> (String, String) {
-    let (prefix, metrics) = (&info.management_prefix, &info.metrics_path);
+    let prefix = &info.management_prefix;
+    let metrics = &info.metrics_path;
     let authority = if address.ip().is_unspecified() {
         format!("localhost:{}", address.port())
     } else {

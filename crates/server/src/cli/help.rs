@@ -28,8 +28,10 @@ const SUGGESTIONS_MAX: usize = 3;
 /// Returns the clap help template of `leveret`. It lists the commands itself, because clap cannot
 /// group them.
 pub(super) fn template() -> String {
-    let (root, styles) = (commands(), Styles::default());
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let root = commands();
+    let styles = Styles::default();
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let width = TASKS.iter().flat_map(|(_, names)| *names).fold(0, |max, name| name.len().max(max));
     let mut out = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
     for (task, names) in TASKS {

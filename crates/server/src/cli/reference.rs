@@ -25,7 +25,8 @@ fn page() -> String {
     root.build();
     let mut page = HEAD.to_owned();
     for command in subcommands(&root) {
-        let (name, about) = (command.get_name(), cell(command.get_about()));
+        let name = command.get_name();
+        let about = cell(command.get_about());
         writeln!(page, "| [`{name}`](#leveret-{name}) | {about} |").unwrap();
     }
     for command in subcommands(&root) {
@@ -39,12 +40,14 @@ fn page() -> String {
 
 /// Writes the section of a command whose verbs all have an equivalent in `leveret ctl`.
 fn short_names_section(page: &mut String, command: &Command) {
-    let (name, about) = (command.get_name(), paragraph(command.get_long_about()));
+    let name = command.get_name();
+    let about = paragraph(command.get_long_about());
     write!(page, "\n## leveret {name}\n\n`leveret {name} [OPTIONS] <COMMAND>`\n\n{about}\n")
         .unwrap();
     page.push_str("\n| Command | Description | Same as |\n|---|---|---|\n");
     for verb in subcommands(command) {
-        let (name, about) = (verb.get_name(), cell(verb.get_about()));
+        let name = verb.get_name();
+        let about = cell(verb.get_about());
         let in_ctl = verb.get_all_aliases().next().unwrap_or(name);
         writeln!(page, "| `{name}` | {about} | [`ctl {in_ctl}`](#leveret-ctl-{in_ctl}) |").unwrap();
     }

@@ -54,8 +54,11 @@ struct Progress {
 
 impl Discovery {
     pub(super) fn new(settings: &ClusterSettings, clock: &Arc<Clock>) -> Arc<Self> {
-        let (settings, clock) = (settings.clone(), Arc::clone(clock));
-        Arc::new(Self { settings, clock, progress: Mutex::default() })
+        Arc::new(Self {
+            settings: settings.clone(),
+            clock: Arc::clone(clock),
+            progress: Mutex::default(),
+        })
     }
 
     /// Returns the routes with which other new nodes and the operator reach this one.
@@ -66,7 +69,8 @@ impl Discovery {
 
     /// Returns this node's membership, once it has joined or created a cluster.
     pub(super) async fn run(&self) -> MemberRecord {
-        let (started, sources) = (self.clock.now(), &self.settings.sources);
+        let started = self.clock.now();
+        let sources = &self.settings.sources;
         let mut logged = (String::new(), started);
         loop {
             if let Some(record) = self.progress.lock().created.clone() {
@@ -88,7 +92,8 @@ impl Discovery {
 
     /// Asks all seeds once and acts on their answers. The error is the reason for waiting.
     async fn round(&self, waited: Duration) -> Result<MemberRecord, String> {
-        let (settings, rank) = (&self.settings, self.settings.rank());
+        let settings = &self.settings;
+        let rank = self.settings.rank();
         let (mut survey, older) = survey(settings, Some(rank.clone())).await;
         for address in older {
             match settings.join(&address).await {
@@ -118,7 +123,8 @@ impl Discovery {
     }
 
     fn create(&self) -> Result<MemberRecord, String> {
-        let (mut progress, now) = (self.progress.lock(), self.clock.now());
+        let mut progress = self.progress.lock();
+        let now = self.clock.now();
         if let Some((rank, at)) = &progress.lower
             && now.since(*at) < DEFER_MS
             && !self.settings.sources.has_seed_pod()
@@ -145,7 +151,9 @@ pub(super) async fn standings(settings: &ClusterSettings) -> Vec<Standing> {
 async fn survey(settings: &ClusterSettings, rank: Option<Rank>) -> (Survey, Vec<String>) {
     let (rule, candidates, source_error) = settings.sources.list().await;
     let mut survey = Survey { rule, source_error, answers: Vec::new(), silent: Vec::new() };
-    let (mut asked, mut older, own) = (JoinSet::new(), Vec::new(), settings.rank());
+    let mut asked = JoinSet::new();
+    let mut older = Vec::new();
+    let own = settings.rank();
     for candidate in candidates.into_iter().filter(|it| it.address != own.address) {
         asked.spawn(ask(settings.clone(), candidate, rank.clone()));
     }
@@ -189,7 +197,8 @@ async fn standing(
     State(discovery): State<Arc<Discovery>>,
     Json(asker): Json<Option<Rank>>,
 ) -> Json<Standing> {
-    let (rank, mut progress) = (discovery.settings.rank(), discovery.progress.lock());
+    let rank = discovery.settings.rank();
+    let mut progress = discovery.progress.lock();
     if let Some(lower) = asker.filter(|asker| *asker < rank) {
         progress.lower = Some((lower, discovery.clock.now()));
     }

@@ -142,13 +142,15 @@ async fn yield_to_existing_cluster(
     record: &MemberRecord,
 ) {
     let is_alone = || control.node.with_metadata(|metadata| metadata.nodes().count() == 1);
-    let (own, cluster) = (settings.rank(), record.cluster().to_string());
+    let own = settings.rank();
+    let cluster = record.cluster().to_string();
     while is_alone() {
         let standings = discovery::standings(settings).await;
         if let Some(Standing { rank, .. }) =
             standings.iter().find(|it| prevails(it, &cluster, &own))
         {
-            let (other, n_messages) = (&rank.name, super::count_messages(&control.node));
+            let other = &rank.name;
+            let n_messages = super::count_messages(&control.node);
             if n_messages == 0 && is_alone() {
                 warn!("{other} belongs to an existing cluster; restarting to join it");
                 control.is_yielding.store(true, Ordering::Release);

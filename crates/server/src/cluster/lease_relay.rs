@@ -39,7 +39,9 @@ impl LeaseRelay {
         transport: Arc<Transport>,
         clock: &Arc<Clock>,
     ) -> Self {
-        let (node, consensus, clock) = (Arc::clone(node), Arc::clone(consensus), Arc::clone(clock));
+        let node = Arc::clone(node);
+        let consensus = Arc::clone(consensus);
+        let clock = Arc::clone(clock);
         let (sender, renewed_at) = watch::channel(Timestamp(0));
         let runtime = Handle::current();
         let run = move || {
@@ -79,9 +81,11 @@ fn relay(
     renewed_at: &watch::Sender<Timestamp>,
 ) {
     consensus.watch_lease(thread::current());
-    let (mut last_until, mut late_renewals) = (Timestamp(0), LateRenewals::default());
+    let mut last_until = Timestamp(0);
+    let mut late_renewals = LateRenewals::default();
     while !renewed_at.is_closed() {
-        let (until, now) = (consensus.lease_until(), clock.now());
+        let until = consensus.lease_until();
+        let now = clock.now();
         node.health().note_round_trips(|peer| Some(transport.link_timing(peer)?.round_trip));
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);

@@ -131,7 +131,8 @@ impl Maintenance {
             )));
         }
         if let Some(me) = self.node.membership() {
-            let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+            let node = Arc::clone(&self.node);
+            let clock = Arc::clone(&self.clock);
             let stop = GracefulStop { me, node, consensus: Arc::clone(&self.consensus), clock };
             stop.transfer_raft_leadership().await;
         }

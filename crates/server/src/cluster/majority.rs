@@ -106,10 +106,12 @@ impl MajorityWatch {
     /// Logs changes of the Raft leader, and reports changes of the majority and of partitions. Runs
     /// until it is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut detector, mut logged_leader) = (Detector::default(), None);
+        let mut detector = Detector::default();
+        let mut logged_leader = None;
         let mut partitions = PartitionDetector::default();
         loop {
-            let (contact, now) = (self.contact(), self.clock.now());
+            let contact = self.contact();
+            let now = self.clock.now();
             if let Some(change) = detector.observe(contact, now) {
                 self.report(change, "", now);
             }
@@ -131,7 +133,8 @@ impl MajorityWatch {
     /// Logs, counts and posts an event. `peer` is the other node of a partition.
     fn report(&self, change: MajorityChange, peer: &str, at: Timestamp) {
         let Some(me) = self.node.membership() else { return };
-        let (node, event) = (self.name_of(me.node), change.name());
+        let node = self.name_of(me.node);
+        let event = change.name();
         let detail = match change {
             MajorityChange::Lost => {
                 let reason = self.isolation().unwrap_or_else(|| "its lease expired".to_owned());

@@ -116,8 +116,8 @@ impl MemberRecord {
             stored.cloned().unwrap_or_else(|| (node.0, Arc::clone(address)))
         };
         let address = if peers.len() == connected.len() { own } else { &self.address };
-        let (address, others) = (Arc::clone(address), peers.iter().map(other).collect());
-        Self { address, others, is_provisional: false, ..self.clone() }
+        let others = peers.iter().map(other).collect();
+        Self { address: Arc::clone(address), others, is_provisional: false, ..self.clone() }
     }
 
     /// Returns every address at which a node of the cluster has been.
@@ -146,7 +146,8 @@ impl MemberRecord {
 
 /// Completes a pending join or leave, and returns the resulting membership.
 pub(crate) fn apply_pending(data_dir: &Path) -> Result<Option<MemberRecord>, MembershipFileError> {
-    let (member, joining) = (data_dir.join(MEMBER), data_dir.join(JOINING));
+    let member = data_dir.join(MEMBER);
+    let joining = data_dir.join(JOINING);
     if data_dir.join(LEAVING).exists() {
         retire_stores(data_dir)?;
         remove(&member)?;

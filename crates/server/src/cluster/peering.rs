@@ -33,7 +33,8 @@ pub(crate) async fn watch_lease(
         if let Some(renewed_at) = relay.next_renewal().await {
             node.liveness().run_lease_work(renewed_at);
         }
-        let (until, now) = (consensus.lease_until(), clock.now());
+        let until = consensus.lease_until();
+        let now = clock.now();
         let pause = node.health().pause_reason(now);
         if pause.is_none() {
             // This task may not have run for most of the lease.

@@ -48,7 +48,8 @@ pub(super) struct ControlService {
 
 impl StreamHandler for ControlService {
     fn serve(&self, _from: NodeId, stream: Stream) {
-        let (router, closing) = (self.router.borrow().clone(), self.closing.clone());
+        let router = self.router.borrow().clone();
+        let closing = self.closing.clone();
         tokio::spawn(http::serve(stream, Client::Trusted, router, closing));
     }
 }
@@ -197,7 +198,8 @@ impl Tunnel {
         std::fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;
         let tunnel = Self(directory);
         let socket = SocketPath::new(&tunnel.0.join(SOCKET)).ok()?;
-        let (listener, name) = (UnixListener::bind(socket.as_path()).ok()?, name.to_owned());
+        let listener = UnixListener::bind(socket.as_path()).ok()?;
+        let name = name.to_owned();
         tokio::spawn(async move {
             while let Ok((local, _)) = listener.accept().await {
                 tokio::spawn(forward(local, settings.clone(), name.clone()));

@@ -40,7 +40,8 @@ async fn search(transport: &Arc<Transport>, settings: &ClusterSettings, known: V
     let mut pause = SEARCH_PAUSES.0;
     loop {
         tokio::time::sleep(pause).await;
-        let (peers, connected) = (transport.peer_addresses(), transport.connected());
+        let peers = transport.peer_addresses();
+        let connected = transport.connected();
         if peers.len() == connected.len() {
             pause = SEARCH_PAUSES.0;
             continue;
@@ -76,7 +77,8 @@ async fn remember(
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
     loop {
-        let (peers, connected) = (transport.peer_addresses(), transport.connected());
+        let peers = transport.peer_addresses();
+        let connected = transport.connected();
         let current = record.with_addresses(&settings.address, &peers, &connected);
         if current != record {
             if let Err(error) = membership::update(&data_dir, &current) {

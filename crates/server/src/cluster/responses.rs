@@ -42,7 +42,8 @@ impl IntoResponse for Rejection {
 
 /// Returns the response to a request that has made this broker a node of a cluster.
 pub(super) fn joined(record: &MemberRecord) -> Json<Value> {
-    let (cluster, node) = (Some(record.cluster().to_string()), Some(record.node().0));
+    let cluster = Some(record.cluster().to_string());
+    let node = Some(record.node().0);
     Json(to_json(&Joined { already_member: None, cluster, node }))
 }
 

@@ -375,7 +375,8 @@ impl ClusterControl {
     }
 
     fn standalone_status(&self) -> ClusterStatus {
-        let (level, max) = (self.node.feature_level(), self.consensus.feature_level_max());
+        let level = self.node.feature_level();
+        let max = self.consensus.feature_level_max();
         let blocker = (self.level_max() < FeatureLevel::SUPPORTED).then(|| {
             let reason = LevelBlocker::Held(max).to_string();
             control::LevelBlocker { node: None, name: Some("this broker".to_owned()), reason }
@@ -417,8 +418,8 @@ impl ClusterControl {
         let unlisted = count_unlisted_queues(&self.node);
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
             let of = |(id, node): (NodeId, &leveret_cluster::metadata::NodeInfo)| {
-                let (is_voter, is_leader) =
-                    (status.voters.contains(&id), status.leader == Some(id));
+                let is_voter = status.voters.contains(&id);
+                let is_leader = status.leader == Some(id);
                 let n_unlisted = unlisted.get(&id).copied().unwrap_or_default();
                 let timing = self.transport.as_ref().and_then(|it| it.link_timing(id));
                 Member {

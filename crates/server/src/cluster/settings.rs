@@ -110,7 +110,8 @@ pub(super) fn settings(
         ClusterRole::Data => NodeRole::Data,
         ClusterRole::Witness => NodeRole::Witness,
     };
-    let (sources, address) = (Arc::new(Sources::new(config, &address)), address.into());
+    let sources = Arc::new(Sources::new(config, &address));
+    let address = address.into();
     Ok(ClusterSettings { identity, address, role, tls, sources, is_first_start: false })
 }
 
@@ -138,7 +139,8 @@ impl ClusterSettings {
     }
 
     pub(super) fn rank(&self) -> Rank {
-        let (address, name) = (self.address.to_string(), self.identity.name.to_string());
+        let address = self.address.to_string();
+        let name = self.identity.name.to_string();
         Rank { is_unlisted: !self.sources.lists_this_node(), address, name }
     }
 
@@ -150,7 +152,8 @@ impl ClusterSettings {
 
     /// Joins the cluster that `seed` belongs to.
     pub(crate) async fn join(&self, seed: &str) -> Result<MemberRecord, JoinError> {
-        let (name, address) = (Arc::clone(&self.identity.name), Arc::clone(&self.address));
+        let name = Arc::clone(&self.identity.name);
+        let address = Arc::clone(&self.address);
         let request = JoinRequest { name, address, role: self.role };
         let non_member = Identity {
             cluster: ClusterId::default(),

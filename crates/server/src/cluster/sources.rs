@@ -39,8 +39,10 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(config: &Config, own: &str) -> Self {
-        let (formation, cluster) = (Formation::of(config), &config.cluster);
-        let (mut pod, mut api) = (None, None);
+        let formation = Formation::of(config);
+        let cluster = &config.cluster;
+        let mut pod = None;
+        let mut api = None;
         if formation.backend == Backend::Kubernetes {
             let port = port_of(&cluster.listen).unwrap_or(DEFAULT_PORT);
             pod = Pod::of(config, port);
@@ -50,7 +52,8 @@ impl Sources {
             api = (names_api || pod.is_none())
                 .then(|| Api::new(keys, host_of(&config.node_name), port));
         }
-        let (seeds, seed_nodes) = (cluster.seeds.clone(), cluster.seed_nodes);
+        let seeds = cluster.seeds.clone();
+        let seed_nodes = cluster.seed_nodes;
         let uses_tls = cluster.tls.certfile.is_some();
         Self { formation, seeds, seed_nodes, own: own.to_owned(), uses_tls, pod, api }
     }
@@ -88,7 +91,8 @@ impl Sources {
             _ => self.list_seeds().await,
         };
         candidates.truncate(NODES_MAX);
-        let (patience, n_parallel) = (self.formation.patience, self.n_parallel());
+        let patience = self.formation.patience;
+        let n_parallel = self.n_parallel();
         (Rule { list, patience, n_parallel }, candidates, error)
     }
 
@@ -104,7 +108,8 @@ impl Sources {
 
     async fn list_seeds(&self) -> (List, Vec<Candidate>, Option<String>) {
         let Formation { backend, size_hint, .. } = self.formation;
-        let (mut candidates, mut is_dns) = (Vec::new(), backend == Backend::Dns);
+        let mut candidates = Vec::new();
+        let mut is_dns = backend == Backend::Dns;
         for seed in &self.seeds {
             let is_single = backend == Backend::Classic
                 || *seed == self.own

@@ -41,7 +41,8 @@ pub(crate) struct ControlPlane {
 impl ControlPlane {
     /// Serves the control socket in a locked data directory.
     pub(crate) fn open(app: Arc<App>, data_dir: &Path, router: Router) -> Self {
-        let (router, closing) = (watch::Sender::new(router), watch::Sender::new(false));
+        let router = watch::Sender::new(router);
+        let closing = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
         if let Some(listener) = control_socket::listen(data_dir) {
             tasks.spawn(control_socket::run(listener, router.subscribe(), closing.subscribe()));
@@ -61,7 +62,8 @@ impl ControlPlane {
         socket: TcpListener,
     ) -> Result<Arc<Transport>, ClusterError> {
         let transport = Transport::with_call_thread(settings.identity.clone()).map_err(failed)?;
-        let (router, closing) = (self.router.subscribe(), self.closing.subscribe());
+        let router = self.router.subscribe();
+        let closing = self.closing.subscribe();
         transport.set_control_handler(Arc::new(ControlService { router, closing }));
         transport.set_address(&settings.address);
         transport.listen(socket);
@@ -128,8 +130,8 @@ pub(crate) async fn open(
     }
     if uses_seeds && is_new {
         // Listen during discovery, so that other new nodes learn that this one has no cluster yet.
-        let (discovery, std) =
-            (Discovery::new(&settings, clock), socket.into_std().map_err(failed)?);
+        let discovery = Discovery::new(&settings, clock);
+        let std = socket.into_std().map_err(failed)?;
         let duplicate = std.try_clone().and_then(TcpListener::from_std).map_err(failed)?;
         control.app.set_state(AppState::Waiting);
         control.serve_while_starting(discovery.router());
@@ -151,7 +153,8 @@ pub(crate) async fn open(
     if let Some(record) = record.clone() {
         let clock = Arc::clone(clock);
         transport.set_clock_stepper(move |step_ms| clock.step(step_ms));
-        let (transport, data_dir) = (Arc::clone(&transport), data_dir.to_owned());
+        let transport = Arc::clone(&transport);
+        let data_dir = data_dir.to_owned();
         control.tasks.spawn(rendezvous::run(transport, settings.clone(), record, data_dir));
     }
     Ok(Some(ClusterEndpoint { settings, transport, record }))

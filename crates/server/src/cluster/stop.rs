@@ -35,7 +35,8 @@ impl GracefulStop {
 
     /// Transfers Raft leadership to another voter, which avoids an election timeout.
     pub(crate) async fn transfer_raft_leadership(&self) {
-        let (me, status) = (self.me.node, self.consensus.status());
+        let me = self.me.node;
+        let status = self.consensus.status();
         if status.leader != Some(me) {
             return;
         }

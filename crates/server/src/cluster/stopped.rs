@@ -128,8 +128,10 @@ async fn join_cluster(
     let mut node = stopped.node.lock().await;
     // A failed join must not leave a reset behind: the script meant this node to stay a member.
     let reset = node.reset.take();
-    let (settings, record) = (stopped.settings()?, node.record.as_ref());
-    let (n_messages, level_max) = (node.n_messages, stopped.level_max);
+    let settings = stopped.settings()?;
+    let record = node.record.as_ref();
+    let n_messages = node.n_messages;
+    let level_max = stopped.level_max;
     let joiner = Joiner { settings, record, count_messages: &|| n_messages, reset, level_max };
     let Some(joined) = joiner.join(&target).await? else {
         return Ok(super::responses::already_member());

@@ -486,7 +486,8 @@ pub(crate) struct PeerHttpService {
 
 impl StreamHandler for PeerHttpService {
     fn serve(&self, from: NodeId, stream: Stream) {
-        let (router, closing) = (self.router.clone(), self.closing.clone());
+        let router = self.router.clone();
+        let closing = self.closing.clone();
         tokio::spawn(http::serve(stream, Client::Node(from.0), router, closing));
     }
 }

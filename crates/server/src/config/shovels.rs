@@ -105,17 +105,20 @@ fn declaration(value: &ParameterValue) -> Result<Option<Request>, String> {
     let arguments =
         arguments.map_err(|error| format!("{method}: arguments: {error}"))?.unwrap_or_default();
     let binding = |source, destination| {
-        let (source, destination, routing_key) =
-            (text(source)?, text(destination)?, text("routing_key")?);
+        let source = text(source)?;
+        let destination = text(destination)?;
+        let routing_key = text("routing_key")?;
         Ok::<_, String>(Binding { source, destination, routing_key, arguments: arguments.clone() })
     };
-    let (durable, auto_delete) = (flag("durable")?, flag("auto_delete")?);
+    let durable = flag("durable")?;
+    let auto_delete = flag("auto_delete")?;
     Ok(Some(match (method, flag("passive")?) {
         ("basic.qos", _) => return Ok(None),
         ("queue.purge", _) => Request::PurgeQueue { name: text("queue")? },
         ("queue.declare", true) => Request::CheckQueue { name: text("queue")? },
         ("queue.declare", false) => {
-            let (name, exclusive) = (text("queue")?, flag("exclusive")?);
+            let name = text("queue")?;
+            let exclusive = flag("exclusive")?;
             Request::DeclareQueue { name, durable, exclusive, auto_delete, arguments }
         }
         ("queue.delete", _) => Request::DeleteQueue { name: text("queue")? },
@@ -123,7 +126,9 @@ fn declaration(value: &ParameterValue) -> Result<Option<Request>, String> {
         ("queue.unbind", _) => Request::UnbindQueue(binding("exchange", "queue")?),
         ("exchange.declare", true) => Request::CheckExchange { name: text("exchange")? },
         ("exchange.declare", false) => {
-            let (name, kind, internal) = (text("exchange")?, text("type")?, flag("internal")?);
+            let name = text("exchange")?;
+            let kind = text("type")?;
+            let internal = flag("internal")?;
             Request::DeclareExchange { name, kind, durable, auto_delete, internal, arguments }
         }
         ("exchange.delete", _) => Request::DeleteExchange { name: text("exchange")? },

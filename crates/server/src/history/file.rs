@@ -97,8 +97,10 @@ impl HistoryFile {
     /// Merges the file into `archive`, which must be empty. Also returns the last state of the
     /// previous process.
     pub(super) fn open(data_dir: &Path, archive: &Archive, now: Timestamp) -> (Self, Option<Run>) {
-        let (folder, mut contents) = (data_dir.join(HISTORY), Contents::default());
-        let (path, aside) = (folder.join("log"), folder.join("log.damaged"));
+        let folder = data_dir.join(HISTORY);
+        let mut contents = Contents::default();
+        let path = folder.join("log");
+        let aside = folder.join("log.damaged");
         let error = read(&path, archive, now, &mut contents).err();
         let error = error.filter(|error| error.kind() != io::ErrorKind::NotFound);
         if contents.is_damaged || error.is_some() {
@@ -209,7 +211,8 @@ fn write_lines(out: &mut impl Write, changes: Vec<(u64, Record)>, run: Run) -> i
 /// Merges the intact lines into `archive`. A partial last line is no damage.
 fn read(path: &Path, archive: &Archive, now: Timestamp, found: &mut Contents) -> io::Result<()> {
     let mut file = BufReader::new(File::open(path)?);
-    let (mut line, mut batch) = (Vec::new(), Vec::new());
+    let mut line = Vec::new();
+    let mut batch = Vec::new();
     let mut next_line = |line: &mut Vec<u8>| {
         line.clear();
         file.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', line)

@@ -65,7 +65,8 @@ pub(super) async fn send_changes(service: Arc<HistoryService>) {
         });
         let mut updates = JoinSet::new();
         for peer in peers {
-            let (service, progress) = (Arc::clone(&service), known.get(&peer).copied());
+            let service = Arc::clone(&service);
+            let progress = known.get(&peer).copied();
             updates.spawn(async move {
                 let progress = update(&service, &peer, progress).await?;
                 Some((peer, progress))

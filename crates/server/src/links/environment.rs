@@ -50,7 +50,8 @@ impl Environment for Process {
             if !is_current {
                 return Ok(());
             }
-            let (vhost, name) = (Arc::clone(&id.vhost), Arc::clone(&id.name));
+            let vhost = Arc::clone(&id.vhost);
+            let name = Arc::clone(&id.name);
             let command = Command::DeleteParameter { vhost, component: SHOVEL.into(), name };
             self.broker.propose(command.into()).await
         })

@@ -96,7 +96,8 @@ impl LocalBroker {
     /// Opens a connection. Without a `user`, it logs in like any client.
     fn connect(&self, user: Option<Arc<User>>, loopback: bool) -> LinkSession {
         let number = self.n_connections.fetch_add(1, Ordering::Relaxed) + 1;
-        let (address, local) = (format!("{PEER_PREFIX}{number}"), self.view.name());
+        let address = format!("{PEER_PREFIX}{number}");
+        let local = self.view.name();
         let span = info_span!(
             "client",
             connection = format!("{address} -> {local}"),
@@ -166,7 +167,8 @@ impl LinkHost {
 
     /// Returns the key of a shovel's progress. A standalone broker may have had another node name.
     fn progress_key(&self) -> ProgressKey {
-        let (name, own) = (Arc::clone(&self.id.name), self.node_name());
+        let name = Arc::clone(&self.id.name);
+        let own = self.node_name();
         if self.id.kind != LinkKind::StaticShovel {
             let vhost = Arc::clone(&self.id.vhost);
             return ProgressKey::Parameter { vhost, component: SHOVEL.into(), name };

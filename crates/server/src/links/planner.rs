@@ -52,8 +52,9 @@ impl Planner {
     /// Runs until it is dropped. Without links, only a change of a parameter, a policy or the
     /// configuration wakes it.
     pub(super) async fn run(self) {
-        let (node, clock, mut config) =
-            (&self.broker.node, &self.broker.clock, self.broker.config.clone());
+        let node = &self.broker.node;
+        let clock = &self.broker.clock;
+        let mut config = self.broker.config.clone();
         // The placement of the last plan, if that had links.
         let mut last: Option<Placement> = None;
         let mut is_first = true;
@@ -84,7 +85,8 @@ impl Planner {
 
     /// Makes a plan and applies it. `may_move` says that other nodes may be running its links.
     async fn apply(&self, definitions: Definitions, placement: Placement, may_move: bool) {
-        let (node, supervisor) = (Arc::clone(&self.broker.node), Arc::clone(&self.supervisor));
+        let node = Arc::clone(&self.broker.node);
+        let supervisor = Arc::clone(&self.supervisor);
         let waits = may_move && placement.members.len() > 1;
         let start_delay = if waits { HANDOVER_DELAY } else { Duration::ZERO };
         let data_dir = self.data_dir.clone();

@@ -52,16 +52,16 @@ impl LinkSession {
         connected: watch::Receiver<()>,
     ) -> Self {
         session.protocol_mut().limit_message_size(memory.limits().overdraft);
-        let (timer, span_fields, memory_wait) = Default::default();
-        let (connected, output) = (Some(connected), OutputState::Writable);
+        let connected = Some(connected);
+        let output = OutputState::Writable;
         Self(Some(Driver {
             session,
             clock,
-            timer,
+            timer: Deadline::default(),
             memory,
-            memory_wait,
+            memory_wait: MemoryWait::default(),
             span,
-            span_fields,
+            span_fields: SpanFields::default(),
             connected,
             output,
         }))
@@ -118,7 +118,8 @@ impl Driver {
             return false;
         }
         let _entered = self.span.clone().entered();
-        let (now, sent) = (self.clock.now(), self.session.output().total());
+        let now = self.clock.now();
+        let sent = self.session.output().total();
         let next_bytes = self.session.protocol().next_request_bytes();
         let retry_at = self.memory_wait.retry_at(&self.memory, next_bytes, now);
         let can_receive = |session: &ClientSession<LocalClient>| {
@@ -160,7 +161,8 @@ impl Driver {
     /// Requeues the unacknowledged messages and deletes the exclusive queues, once.
     fn disconnect(&mut self) {
         let Some(_connected) = self.connected.take() else { return };
-        let (_entered, now) = (self.span.enter(), self.clock.now());
+        let _entered = self.span.enter();
+        let now = self.clock.now();
         if catch_unwind(AssertUnwindSafe(|| self.session.disconnect(now))).is_err() {
             error!("panic while releasing the resources of a connection");
         }

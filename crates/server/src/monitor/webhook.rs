@@ -67,7 +67,8 @@ impl WebhookClient {
     /// Posts an event with retries, for as long as `is_pending` holds. Returns whether this node
     /// has finished with it, by delivering or dropping it.
     async fn deliver(&self, body: &Value, is_pending: impl Fn() -> bool) -> bool {
-        let (url, body) = (self.address.origin(), body.to_string());
+        let url = self.address.origin();
+        let body = body.to_string();
         let mut pauses = Pauses::default();
         while is_pending() {
             let Err(reason) = post(&self.address, &self.headers, &body).await else {

@@ -245,7 +245,8 @@ pub(crate) async fn serve_host<P: Protocol, S: Transport>(
     context: Arc<Context>,
     secondaries: Option<Arc<[SecondaryProtocol]>>,
 ) {
-    let (span, at) = (connection_log::span(&peer), context.clock.now());
+    let span = connection_log::span(&peer);
+    let at = context.clock.now();
     let mut task = Task::<P, S>::open(stream, &peer, &context, &span, at);
     task.secondaries = secondaries;
     let end = task.run(&peer, &span).await;
@@ -255,7 +256,8 @@ pub(crate) async fn serve_host<P: Protocol, S: Transport>(
     };
     task.session.withdraw();
     drop(task.timer);
-    let (stream, input) = (Box::new(task.stream), task.pending);
+    let stream = Box::new(task.stream);
+    let input = task.pending;
     (secondaries[*index].serve)(Arrival { stream, input, peer, context, at }).await;
 }
 

@@ -46,7 +46,8 @@ pub(crate) async fn run(
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (router, closing) = (router.borrow().clone(), closing.clone());
+                let router = router.borrow().clone();
+                let closing = closing.clone();
                 tokio::spawn(http::serve(stream, Client::Trusted, router, closing));
             }
             Err(error) => {

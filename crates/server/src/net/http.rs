@@ -72,7 +72,8 @@ pub(crate) async fn run_behind(
         let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
         let admission = proxies.admission(remote.ip());
         let tls = tls.as_ref().map(|tls| tls.borrow().rustls.clone());
-        let (router, closing) = (router.clone(), closing.clone());
+        let router = router.clone();
+        let closing = closing.clone();
         tokio::spawn(async move {
             let _slot = slot;
             let Some(Peer { remote, .. }) = admission.client(&mut stream, peer).await else {
@@ -119,7 +120,8 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);
         request.extensions_mut().insert(shared.clone());
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let response = router.call(request);
         async move {
             response.await.inspect(|response| {

@@ -156,7 +156,8 @@ async fn read(stream: &mut impl Peek, timeout: Duration) -> Result<Header, ReadE
 }
 
 async fn read_header(stream: &mut impl Peek) -> Result<Header, ReadError> {
-    let (mut reader, mut buffer) = (HeaderReader::default(), [0; PEEK_BYTES]);
+    let mut reader = HeaderReader::default();
+    let mut buffer = [0; PEEK_BYTES];
     loop {
         let n_peeked = match stream.peek(&mut buffer).await {
             Ok(0) | Err(_) if reader.is_empty() => return Err(ReadError::HealthCheck),

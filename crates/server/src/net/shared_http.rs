@@ -27,7 +27,8 @@ pub(crate) fn secondary(
         serve: Box::new(move |arrival| {
             let client = Client::Network(arrival.peer.remote);
             let tls = tls.as_ref().map(|tls| tls.borrow().rustls.clone());
-            let (router, closing) = (router.clone(), closing.clone());
+            let router = router.clone();
+            let closing = closing.clone();
             Box::pin(http::serve_client(rewind(arrival), client, tls, router, closing))
         }),
     }

@@ -57,7 +57,8 @@ impl Framing {
         };
         let len = frame_len(first);
         assert!(len > 0, "a frame is never empty");
-        let (mut missing, mut is_text) = (len, matches!(encoding, Encoding::Text));
+        let mut missing = len;
+        let mut is_text = matches!(encoding, Encoding::Text);
         for slice in std::iter::once(first).chain(later.iter().map(|slice| &**slice)) {
             let piece = &slice[..slice.len().min(missing)];
             is_text = is_text && str::from_utf8(piece).is_ok();

@@ -43,7 +43,8 @@ pub(super) fn service_bus_websocket(config: Receiver<Arc<Config>>) -> SecondaryP
     SecondaryProtocol {
         prefixes: &[b"GET /$servicebus/websocket"],
         serve: Box::new(move |Arrival { stream, input, peer, context, at }| {
-            let (endpoint, settings) = (Arc::clone(&endpoint), source.current());
+            let endpoint = Arc::clone(&endpoint);
+            let settings = source.current();
             Box::pin(async move {
                 // Boxed, so that an open connection keeps no space for its handshake.
                 let stream = match Box::pin(endpoint.accept(stream, input)).await {

@@ -26,7 +26,8 @@ impl Server {
             return Err(StartError::Agreement(OpenError::Kept(reason)));
         }
         self.node.liveness().declare_schedule_queues(self.clock.now());
-        let (level, supported) = (self.node.feature_level(), FeatureLevel::SUPPORTED);
+        let level = self.node.feature_level();
+        let supported = FeatureLevel::SUPPORTED;
         info!(%supported, "the feature level is {level}");
         if max < level.0 {
             warn!(
@@ -41,7 +42,8 @@ impl Server {
     pub(crate) fn set_feature_level_max(&self, max: u8) {
         self.raft.consensus.set_feature_level_max(FeatureLevel(max));
         if self.node.membership().is_none() {
-            let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+            let node = Arc::clone(&self.node);
+            let clock = Arc::clone(&self.clock);
             self.raise_standalone(FeatureLevel(max), move |result| match result {
                 Ok(()) => node.liveness().declare_schedule_queues(clock.now()),
                 Err(error) => {
@@ -58,7 +60,8 @@ impl Server {
         max: FeatureLevel,
         done: impl FnOnce(Result<(), ClusterCommandError>) + Send + 'static,
     ) {
-        let (from, level) = (self.node.feature_level(), max.min(FeatureLevel::SUPPORTED));
+        let from = self.node.feature_level();
+        let level = max.min(FeatureLevel::SUPPORTED);
         if level <= from {
             return;
         }

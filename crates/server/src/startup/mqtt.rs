@@ -42,7 +42,8 @@ impl Server {
             hub.watch_level_3(move || {
                 node.upgrade().is_some_and(|node| node.feature_level() >= FeatureLevel::V3)
             });
-            let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+            let node = Arc::clone(&self.node);
+            let clock = Arc::clone(&self.clock);
             self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));
             hub
         });
@@ -78,8 +79,9 @@ fn serving(
     hub: Arc<Hub>,
     configure: fn(&mut Connection, Arc<Hub>),
 ) -> ProtocolListener {
-    let (from, kind, index) =
-        (mqtt.ssl_cert_client_id_from, mqtt.ssl_cert_login_san_type, mqtt.ssl_cert_login_san_index);
+    let from = mqtt.ssl_cert_client_id_from;
+    let kind = mqtt.ssl_cert_login_san_type;
+    let index = mqtt.ssl_cert_login_san_index;
     ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
         let certificate = endpoints.certificate.as_deref();
         configure(connection, Arc::clone(&hub));

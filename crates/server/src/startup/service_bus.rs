@@ -42,7 +42,8 @@ pub(super) fn keys(config: &Config) -> Option<Arc<SasKeys>> {
 
 /// Puts the keys of the administration API under the node's limit on failed logins.
 pub(super) fn screened(all: Arc<SasKeys>, node: &Node, clock: &Arc<Clock>) -> Keys {
-    let (authenticator, clock) = (Arc::clone(node.authenticator()), Arc::clone(clock));
+    let authenticator = Arc::clone(node.authenticator());
+    let clock = Arc::clone(clock);
     Keys {
         all,
         // A login over HTTP is counted as such, whatever protocol is named.
@@ -129,7 +130,8 @@ impl Entities {
     }
 
     async fn import_in_cluster(self, node: Arc<Node>, state: Management) {
-        let (file, mut has_warned) = (self.path.display(), false);
+        let file = self.path.display();
+        let mut has_warned = false;
         loop {
             let reason = if node.feature_level() < FeatureLevel::V2 {
                 "the cluster is below feature level 2".to_owned()

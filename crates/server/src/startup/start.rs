@@ -199,7 +199,8 @@ impl Server {
         let majority = MajorityWatch::new(&node, &raft.consensus, transport.clone(), &clock);
         let maintenance =
             Maintenance::new(&node, &raft.consensus, &majority, &clock, data_dir.path());
-        let (slots, config) = (ConnectionSlots::new(sockets), live_config.subscribe());
+        let slots = ConnectionSlots::new(sockets);
+        let config = live_config.subscribe();
         let links = LinkService::new(&node, &clock, &view, &info, config, slots.clone());
         Self {
             node,
@@ -256,7 +257,8 @@ impl Server {
         }
         if let Some(webhook) = webhook {
             self.node.expect_event_sender();
-            let (majority, alarms) = (self.majority.subscribe(), alarms.subscribe());
+            let majority = self.majority.subscribe();
+            let alarms = alarms.subscribe();
             self.background.spawn(webhook::run(webhook, Arc::clone(&self.node), majority, alarms));
         }
     }
@@ -266,7 +268,8 @@ impl Server {
         if self.node.membership().is_some()
             && let Some(transport) = self.transport.clone()
         {
-            let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+            let node = Arc::clone(&self.node);
+            let clock = Arc::clone(&self.clock);
             let consensus = Arc::clone(&self.raft.consensus);
             self.background.spawn(cluster::watch_lease(node, consensus, transport, clock));
             self.background.spawn(Arc::clone(&self.majority).run());
@@ -303,7 +306,9 @@ impl Server {
     /// Starts rate sampling, the node's deadlines, paging, the resource alarms and the upkeep of
     /// maintenance mode.
     fn start_timers(&mut self, state: &Management, alarms: AlarmEvents) {
-        let (node, clock, config) = (&self.node, &self.clock, self.live.config.subscribe());
+        let node = &self.node;
+        let clock = &self.clock;
+        let config = self.live.config.subscribe();
         let view = Arc::clone(&self.live.view);
         self.background.spawn(timers::samples(state.clone(), Arc::clone(node)));
         self.background.spawn(timers::deadlines(Arc::clone(node), Arc::clone(clock)));

@@ -108,7 +108,8 @@ pub(super) fn set_alarms(
 fn log_changes(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thresholds) {
     let readings = view.readings();
     if now.memory != before.memory {
-        let (used, limit) = (readings.memory_used, thresholds.memory);
+        let used = readings.memory_used;
+        let limit = thresholds.memory;
         if now.memory {
             warn!(used, limit, "memory alarm on: publishers are blocked");
         } else {
@@ -116,7 +117,8 @@ fn log_changes(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thre
         }
     }
     if now.disk != before.disk {
-        let (free, limit) = (readings.disk_free.unwrap_or(0), thresholds.disk);
+        let free = readings.disk_free.unwrap_or(0);
+        let limit = thresholds.disk;
         if now.disk {
             warn!(free, limit, "disk alarm on: publishers are blocked");
         } else {

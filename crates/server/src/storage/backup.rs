@@ -73,7 +73,8 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
         anyhow::bail!("{} is not a backup created by `leveret backup`", from.display());
     }
     let dir = DataDir::lock(target)?;
-    let (messages, meta) = (dir.path().join(MESSAGES), dir.path().join(META));
+    let messages = dir.path().join(MESSAGES);
+    let meta = dir.path().join(META);
     if let Some(existing) = [&messages, &meta].into_iter().find(|part| part.exists()) {
         anyhow::bail!(
             "{} already exists; restore into a new directory, then start the broker with it",

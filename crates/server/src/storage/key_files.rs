@@ -110,7 +110,8 @@ impl KeyStore for KeyFiles {
     }
 
     fn append(&self, name: &ExchangeName, keys: &[StampedKey], capacity: usize, now: Timestamp) {
-        let ([old, new], mut exchanges) = (self.paths(name), self.exchanges.lock());
+        let [old, new] = self.paths(name);
+        let mut exchanges = self.exchanges.lock();
         let files = exchanges.entry(name.clone()).or_default();
         let is_old_spent = files.n_records >= capacity || files.expiries[0] <= now;
         if is_old_spent && files.n_records >= RECORDS_MIN && fs::rename(&new, old).is_ok() {
@@ -124,7 +125,8 @@ impl KeyStore for KeyFiles {
                 files.expiries[1] = keys.iter().map(expiry_of).fold(files.expiries[1], Ord::max);
             }
             Err(error) if !was_failing => {
-                let (vhost, exchange) = (&*name.0, &*name.1);
+                let vhost = &*name.0;
+                let exchange = &*name.1;
                 warn!(vhost, exchange, %error, "cannot store deduplication keys");
             }
             Err(_) => {}
@@ -139,7 +141,9 @@ impl KeyStore for KeyFiles {
 
 /// Passes on the intact keys of a file, and returns the number of its complete records.
 fn read(path: &Path, mut restore: impl FnMut(StampedKey)) -> usize {
-    let (mut n_records, mut n_damaged, mut record) = (0, 0, [0; RECORD_BYTES]);
+    let mut n_records = 0;
+    let mut n_damaged = 0;
+    let mut record = [0; RECORD_BYTES];
     let ended: io::Result<()> = File::open(path).map(BufReader::new).and_then(|mut file| {
         loop {
             file.read_exact(&mut record)?;

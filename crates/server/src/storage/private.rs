@@ -75,10 +75,12 @@ pub(crate) fn restrict(data_dir: &Path) {
 /// Returns the number of changed files and directories.
 fn restrict_own_entries(data_dir: &Path) -> io::Result<u64> {
     let top = fs::metadata(data_dir)?;
-    let (mut n_changed, mut has_other_uses) = (0, top.mode() & STICKY != 0);
+    let mut n_changed = 0;
+    let mut has_other_uses = top.mode() & STICKY != 0;
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
-        let (name, path) = (entry.file_name(), entry.path());
+        let name = entry.file_name();
+        let path = entry.path();
         let name = name.to_string_lossy();
         // A store may be a link to another disk, so links are followed at this level only.
         match fs::metadata(&path) {

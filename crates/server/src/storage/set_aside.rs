@@ -52,7 +52,8 @@ pub(super) fn save(
 
 /// Writes one line per message and returns their number.
 fn write_lines(file: &File, mut replica: QuarantinedReplica<'_>) -> io::Result<u64> {
-    let (mut out, mut n) = (BufWriter::new(file), 0);
+    let mut out = BufWriter::new(file);
+    let mut n = 0;
     while let Some(next) = replica.next_extended() {
         let (message, sections) = next.map_err(io::Error::other)?;
         writeln!(out, "{}", extended_message_json(&message, sections.view()))?;

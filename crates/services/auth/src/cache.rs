@@ -54,7 +54,8 @@ impl Cache {
         config: &AuthCache,
         clock: &Arc<dyn Clock>,
     ) -> Self {
-        let (logins, checks) = (Table::new(config, clock), Arc::new(Table::new(config, clock)));
+        let logins = Table::new(config, clock);
+        let checks = Arc::new(Table::new(config, clock));
         Self { backend: Arc::clone(backend), logins, checks }
     }
 }
@@ -72,9 +73,13 @@ impl RemoteBackend for Cache {
                 return Ok(account);
             }
             let account = self.backend.log_in(name, password, client).await?.map(|account| {
-                let (authorizer, checks) = (account.authorizer, Arc::clone(&self.checks));
+                let authorizer = account.authorizer;
                 let client_id = client.map(|it| Arc::clone(&it.id));
-                let authorizer = Arc::new(CachedAuthorizer { authorizer, checks, client_id });
+                let authorizer = Arc::new(CachedAuthorizer {
+                    authorizer,
+                    checks: Arc::clone(&self.checks),
+                    client_id,
+                });
                 Account { tags: account.tags, authorizer }
             });
             if account.is_some() || self.logins.caches_refusals {

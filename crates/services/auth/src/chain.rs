@@ -220,7 +220,8 @@ impl Backend {
             Self::Remote(backend) => {
                 let account = backend.log_in(login.user, password, client).await;
                 let account = account.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::Denied)?;
-                let (name, ip) = (login.user.into(), login.ip().into());
+                let name = login.user.into();
+                let ip = login.ip().into();
                 Ok(Admitted::Remote(Subject { name, tags: account.tags, ip }, account.authorizer))
             }
         }

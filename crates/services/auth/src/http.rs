@@ -82,7 +82,8 @@ enum AccessDecision {
 
 impl HttpBackend {
     pub(super) fn new(config: &HttpAuth) -> Result<Self, ConfigError> {
-        let (endpoints, key) = (Endpoints::new(config)?, "auth.http.ssl_options");
+        let endpoints = Endpoints::new(config)?;
+        let key = "auth.http.ssl_options";
         let (trust, identity) = read_tls(&config.ssl_options, key)?;
         let is_get = endpoints.method == Method::GET;
         let options = HttpOptions {
@@ -149,9 +150,12 @@ impl Authorizer for Checker {
         check: &'a AccessCheck,
     ) -> BoxFuture<'a, Result<bool, Unavailable>> {
         Box::pin(async move {
-            let (user, tags, wanted) = (&*subject.name, subject.tags.join(" "), permission(check));
+            let user = &*subject.name;
+            let tags = subject.tags.join(" ");
+            let wanted = permission(check);
             let mut fields: Vec<(&str, &str)> = vec![("username", user)];
-            let (endpoints, mut id_field) = (&self.service.endpoints, "client_id");
+            let endpoints = &self.service.endpoints;
+            let mut id_field = "client_id";
             let url = match check {
                 AccessCheck::Vhost(vhost) => {
                     fields.extend([("vhost", &**vhost), ("ip", &*subject.ip), ("tags", &*tags)]);

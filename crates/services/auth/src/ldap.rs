@@ -70,7 +70,8 @@ impl Settings {
 }
 
 fn fixed_bind(key: &'static str, config: &LdapBind) -> Result<Option<Arc<Identity>>, ConfigError> {
-    let (name, password) = (config.user_dn.clone(), config.password.0.clone());
+    let name = config.user_dn.clone();
+    let password = config.password.0.clone();
     match (config.anonymous, name.is_empty(), password.is_empty()) {
         (false, true, true) => Ok(None),
         (true, true, true) | (false, false, false) => {
@@ -107,7 +108,8 @@ struct LdapUser {
 
 impl LdapBackend {
     pub(super) fn new(config: &LdapAuth) -> Result<Self, ConfigError> {
-        let (settings, directory) = (Settings::new(config)?, Directory::new(config)?);
+        let settings = Settings::new(config)?;
+        let directory = Directory::new(config)?;
         Ok(Self(Arc::new(Shared { settings, directory })))
     }
 
@@ -184,7 +186,8 @@ impl LdapBackend {
         let config = &self.0.settings.config;
         let value = variables.fill(&config.user_dn_pattern);
         let filter = directory::equals(&config.dn_lookup_attribute, &value);
-        let (base, scope) = (&*config.dn_lookup_base, Scope::Subtree);
+        let base = &*config.dn_lookup_base;
+        let scope = Scope::Subtree;
         let search = Search { base, scope, filter: &filter, attribute: None };
         let found = self.0.directory.search(identity, search).await?.entries();
         let mut found = found

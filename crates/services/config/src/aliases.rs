@@ -34,7 +34,8 @@ fn adopt(
         (None, value) => put(table, current, value),
         (Some(Value::Table(_)), Value::Table(section)) => {
             for (key, value) in section {
-                let (former, current) = (format!("{former}.{key}"), format!("{current}.{key}"));
+                let former = format!("{former}.{key}");
+                let current = format!("{current}.{key}");
                 adopt(table, (&former, &current), value, warnings);
             }
         }

@@ -266,8 +266,12 @@ impl Default for AuthCache {
 
 impl Default for BackendTls {
     fn default() -> Self {
-        let (cacertfile, certfile, keyfile) = Default::default();
-        Self { verify: Verify::VerifyPeer, cacertfile, certfile, keyfile }
+        Self {
+            verify: Verify::VerifyPeer,
+            cacertfile: PathBuf::default(),
+            certfile: PathBuf::default(),
+            keyfile: PathBuf::default(),
+        }
     }
 }
 

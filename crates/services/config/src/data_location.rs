@@ -87,7 +87,8 @@ impl Container {
         if !is_used(&&chosen)
             && let Some(other) = others.find(is_used)
         {
-            let (chosen, other) = (chosen.display(), other.display());
+            let chosen = chosen.display();
+            let other = other.display();
             warnings.push(format!(
                 "the data directory {chosen} is new, and the data in {other} is not used; set LEVERET_DATA_DIR={other} to use it"
             ));
@@ -171,7 +172,8 @@ impl Container {
     }
 
     fn choose_beside_nodes(&self, warnings: &mut Vec<String>) -> Result<PathBuf, ConfigError> {
-        let (legacy, current) = (self.legacy.display(), self.current.display());
+        let legacy = self.legacy.display();
+        let current = self.current.display();
         let is_same = self.legacy.canonicalize().ok() == self.current.canonicalize().ok();
         let chosen = match (has_data(&self.legacy)?, has_data(&self.current)?) {
             (true, true) if !is_same => return Err(both_hold_data(&self.legacy, &self.current)),
@@ -210,7 +212,8 @@ impl Container {
 /// one. The caller has already handled `LEVERET_DATA_DIR`.
 pub fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
     // The command may not be allowed to read the files. The broker reports any errors in them.
-    let (files, host) = (Files::default(), host_name());
+    let files = Files::default();
+    let host = host_name();
     let given = variable(environment, "LEVERET_CONFIG").map(Path::new);
     let file = given.and_then(|file| {
         let table: toml::Table = toml::from_str(&files.read(file).ok()?.text).ok()?;

@@ -134,7 +134,8 @@ impl Environment {
     // rabbitmq: listeners.tcp overrides RABBITMQ_NODE_PORT and RABBITMQ_NODE_IP_ADDRESS
     pub(super) fn below_files(&self) -> Table {
         let mut table = Table::new();
-        let (ip, port) = (self.get("NODE_IP_ADDRESS"), self.get("NODE_PORT"));
+        let ip = self.get("NODE_IP_ADDRESS");
+        let port = self.get("NODE_PORT");
         if ip.is_some() || port.is_some() {
             let ip = ip.filter(|ip| *ip != "auto").unwrap_or("*");
             let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };

@@ -98,7 +98,9 @@ pub fn parse_config(text: &str) -> Result<Vec<Entry>, SyntaxError> {
             return Err(SyntaxError { reason, ..error });
         }
     };
-    let (mut entries, mut counted, mut line) = (Vec::new(), 0, 1);
+    let mut entries = Vec::new();
+    let mut counted = 0;
+    let mut line = 1;
     for (_, application, settings) in applications {
         for (n_bytes_left, name, value) in settings {
             let offset = text.len() - n_bytes_left;

@@ -331,7 +331,8 @@ fn has_secret(config: &Config) -> bool {
 
 /// Returns the address to advertise. As in Erlang, the node name says where the node is.
 fn own_address(config: &Config, port: u16) -> String {
-    let (listen, advertise) = (&config.cluster.listen, &config.cluster.advertise);
+    let listen = &config.cluster.listen;
+    let advertise = &config.cluster.advertise;
     let is_wildcard = ["*:", ":", "0.0.0.0:", "[::]:"].iter().any(|it| listen.starts_with(it));
     if !advertise.is_empty() {
         advertise.clone()

@@ -80,7 +80,8 @@ impl Layout {
             }
             return Ok(true);
         }
-        let (conf, terms) = (named.with_added_extension(CONF), named.with_added_extension(TERMS));
+        let conf = named.with_added_extension(CONF);
+        let terms = named.with_added_extension(TERMS);
         if files.is_file(named) {
             let is_terms = has_extension(named, TERMS)
                 || first_statement(&files.read(named)?.text).is_some_and(|it| it.starts_with('['));

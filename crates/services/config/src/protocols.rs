@@ -15,7 +15,8 @@ use toml::{Table, Value};
 pub(super) fn open_default_listeners(table: &mut Table, enabled: &BTreeSet<String>) {
     let enabled = plugins::with_dependencies(enabled);
     for (section, port) in SECTIONS {
-        let (plugin, key) = (format!("rabbitmq_{section}"), format!("{section}.listen"));
+        let plugin = format!("rabbitmq_{section}");
+        let key = format!("{section}.listen");
         let is_wanted = enabled.contains(&plugin) && plugins::support(&plugin).is_built_in();
         if is_wanted && leaf(table, &key).is_none() {
             put(table, &key, vec![format!("*:{port}")].into());

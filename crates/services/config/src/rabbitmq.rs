@@ -142,7 +142,8 @@ impl Reader<'_> {
         named.iter().try_for_each(|path| self.add_terms(path))?;
         layout.conf.iter().try_for_each(|path| self.add_conf(path, 0))?;
         layout.terms.iter().try_for_each(|path| self.add_terms(path))?;
-        let (settings, warnings) = (&mut self.settings, &mut self.found.warnings);
+        let settings = &mut self.settings;
+        let warnings = &mut self.found.warnings;
         Bitnami { environment, settings, warnings }.add(self.files, layout.has_bitnami_file);
         environment.arguments().iter().try_for_each(|argument| self.add_argument(argument))?;
         self.decrypt_lines()

@@ -13,7 +13,8 @@ use std::sync::LazyLock;
 pub fn schema() -> Value {
     let mut schema = current_schema();
     for (former, current) in ALIASES {
-        let (former, current) = (pointer(former), pointer(current));
+        let former = pointer(former);
+        let current = pointer(current);
         if let Some(mut property) = schema.pointer(&current).cloned()
             && let Some((parent, name)) = former.rsplit_once('/')
             && let Some(properties) = schema.pointer_mut(parent)

@@ -39,7 +39,8 @@ pub fn initial_commands(config: &Config, draw_salt: DrawSalt) -> Vec<TopologyCom
     let password = auth.default_pass.0.as_bytes();
     let hashing = auth.password_hashing.algorithm();
     let password = PasswordHash::new(hashing, password, draw_salt());
-    let (vhost, user) = (auth.default_vhost.as_str().into(), auth.default_user.as_str().into());
+    let vhost = auth.default_vhost.as_str().into();
+    let user = auth.default_user.as_str().into();
     let tags = auth.default_user_tags.iter().map(|tag| tag.as_str().into()).collect();
     let mut commands = default_commands(&vhost, &user, password, tags);
     let defaults = VhostDefaults::new(config, draw_salt);

@@ -102,8 +102,11 @@ impl Unsupported {
     }
 
     fn add(&mut self, name: &str, origin: &str, is_redundant: IsRedundant) {
-        let (name, origin) = (name.to_owned(), origin.to_owned());
-        self.restrictions.push(Restriction { name, origin, is_redundant });
+        self.restrictions.push(Restriction {
+            name: name.to_owned(),
+            origin: origin.to_owned(),
+            is_redundant,
+        });
     }
 }
 

@@ -527,7 +527,8 @@ impl Connection {
             put_publish(out, DATA_CHANNEL, message.address(), is_mandatory);
             put_content_header(out, DATA_CHANNEL, message.body().len() as u64, properties);
         }
-        let (body, start) = (message.body(), body_offset.unwrap_or(0));
+        let body = message.body();
+        let start = body_offset.unwrap_or(0);
         let end = body.len().min(start + self.frame_max as usize - FRAME_OVERHEAD);
         put_body(out, DATA_CHANNEL, self.frame_max, &body[start..end]);
         (end < body.len()).then_some(end)

@@ -223,7 +223,8 @@ const STRAY_PASSWORD: &str = "the query must start with '?' and separate its par
 fn parse(uri: &str) -> Result<Endpoint, String> {
     let parts = UriParts::split(uri)?;
     let UriParts { scheme, address: host_and_port, path, .. } = parts;
-    let (query, is_tls) = (parts.query.unwrap_or_default(), parts.is_tls());
+    let query = parts.query.unwrap_or_default();
+    let is_tls = parts.is_tls();
     let rest = uri[scheme.len()..].to_ascii_lowercase();
     if ["amqp://", "amqps://"].iter().any(|scheme| rest.contains(scheme)) {
         return Err("one string has several URIs; write them as a list".into());

@@ -137,7 +137,8 @@ impl VhostLinks {
     fn read(topology: &Topology, vhost: &Vhost) -> Option<Self> {
         let name = vhost.name();
         let of = |wanted: &'static str| vhost.parameters().filter(move |it| &**it.0 == wanted);
-        let (mut exchanges, mut queues) = (Vec::new(), Vec::new());
+        let mut exchanges = Vec::new();
+        let mut queues = Vec::new();
         if of(UPSTREAM).next().is_some() && vhost.policies().any(|policy| federates(policy)) {
             exchanges.extend(vhost.exchanges().filter(|it| federates_exchange(it)).cloned());
             let has_policy =
@@ -165,7 +166,9 @@ impl VhostLinks {
             };
             of(component).map(copy).collect()
         };
-        let (shovels, upstreams, sets) = (read(SHOVEL), read(UPSTREAM), read(UPSTREAM_SET));
+        let shovels = read(SHOVEL);
+        let upstreams = read(UPSTREAM);
+        let sets = read(UPSTREAM_SET);
         Some(Self { name: Arc::clone(name), shovels, upstreams, sets, exchanges, queues })
     }
 
@@ -182,7 +185,8 @@ impl VhostLinks {
     fn federated(&self, id: &LinkId, key: &str, policy: &Policy, definition: Definition) -> Wanted {
         let upstream = &self.upstreams[&id.upstream];
         let named = upstream.value.get(key).and_then(ParameterValue::as_str).unwrap_or(&id.name);
-        let (mut owner, mut access) = (upstream.owner.as_ref(), upstream.access);
+        let mut owner = upstream.owner.as_ref();
+        let mut access = upstream.access;
         // The set then chooses the resource and the upstream the broker, so neither author may gain
         // the permissions of the other.
         if *named != *id.upstream_resource {
@@ -238,8 +242,8 @@ impl Planner<'_> {
 
     /// Adds the links of a vhost in the order of their names, so that all nodes leave out the same.
     fn add_federation(&mut self, vhost: &VhostLinks, stopwatch: fn() -> Duration) {
-        let (mut exchanges, mut queues) =
-            (Vec::from_iter(&vhost.exchanges), Vec::from_iter(&vhost.queues));
+        let mut exchanges = Vec::from_iter(&vhost.exchanges);
+        let mut queues = Vec::from_iter(&vhost.queues);
         exchanges.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         queues.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let upstreams = vhost.selection();
@@ -270,7 +274,8 @@ impl Planner<'_> {
             if FederatedQueue::new(queue, 1).is_none() {
                 continue;
             }
-            let (all, is_here) = (allowance.select(policy), (self.leads)(queue.id));
+            let all = allowance.select(policy);
+            let is_here = (self.leads)(queue.id);
             let Some(federated) = FederatedQueue::new(queue, all.len()) else { continue };
             for (selected, bytes) in all.iter() {
                 if !allowance.take(*bytes, &queue.arguments) {
@@ -291,8 +296,13 @@ impl Planner<'_> {
 }
 
 pub(crate) fn shovel_id(kind: LinkKind, vhost: &str, name: &str) -> LinkId {
-    let (upstream, upstream_resource) = (Arc::default(), Arc::default());
-    LinkId { kind, vhost: vhost.into(), name: name.into(), upstream, upstream_resource }
+    LinkId {
+        kind,
+        vhost: vhost.into(),
+        name: name.into(),
+        upstream: Arc::default(),
+        upstream_resource: Arc::default(),
+    }
 }
 
 /// See [`Wanted::access`].

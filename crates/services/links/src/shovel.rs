@@ -238,7 +238,8 @@ impl Shovel {
         let unroutable = (definition.ack_mode == AckMode::OnConfirm).then_some(Unroutable::Shovel);
         let extras = Extras { redial: Some(self), unroutable };
         let (stop_transfer, stop) = StopSignal::channel();
-        let (host, status) = (Arc::clone(&cx.host), Arc::clone(&cx.status));
+        let host = Arc::clone(&cx.host);
+        let status = Arc::clone(&cx.status);
         let transfer_cx = LinkContext { id: cx.id.clone(), host, status, stop };
         let ends = (source, destination);
         let transfer = Box::pin(transfer.run_with(&transfer_cx, ends, &mut stamp, extras));
@@ -319,12 +320,14 @@ impl Shovel {
     }
 
     async fn open_source(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
-        let (endpoints, name) = (&self.definition.source.endpoints, connection_name(cx));
+        let endpoints = &self.definition.source.endpoints;
+        let name = connection_name(cx);
         let node = match &self.definition.origin {
             Origin::Node(address) => Some(Node { address: address.clone(), ..Node::default() }),
             Origin::Queue(_) | Origin::Exchange { .. } => None,
         };
-        let (names, publishing) = (("source", &*name), Publishing::default());
+        let names = ("source", &*name);
+        let publishing = Publishing::default();
         let source =
             Connection::open_to(&*cx.host, endpoints, names, publishing, node.as_ref()).await?;
         cx.status.set_field("src_uri", source.endpoint().to_string().as_str().into());
@@ -332,13 +335,15 @@ impl Shovel {
     }
 
     async fn open_destination(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
-        let (endpoints, name) = (&self.definition.destination.endpoints, connection_name(cx));
+        let endpoints = &self.definition.destination.endpoints;
+        let name = connection_name(cx);
         let node = self.definition.target.node.clone().map(|address| Node {
             address,
             edits: self.definition.edits.clone(),
             forwarder: Some(stamp::forwarder(&self.definition, cx)),
         });
-        let (names, publishing) = (("destination", &*name), self.publishing());
+        let names = ("destination", &*name);
+        let publishing = self.publishing();
         let mut destination =
             Connection::open_to(&*cx.host, endpoints, names, publishing, node.as_ref()).await?;
         cx.status.set_field("dest_uri", destination.endpoint().to_string().as_str().into());
@@ -378,7 +383,8 @@ impl Shovel {
         connection: &mut Connection,
         cx: &LinkContext,
     ) -> Result<Feed, LinkError> {
-        let (definition, progress) = (&self.definition, &self.progress);
+        let definition = &self.definition;
+        let progress = &self.progress;
         let Feed { queue: last_declared, mut binds } =
             declare_all(connection, &self.source_declarations).await?;
         let mut tapping = Tapping { cx, definition, progress, connection };
@@ -452,7 +458,8 @@ impl Shovel {
         connection: &mut Connection,
         name: String,
     ) -> Result<Reply, LinkError> {
-        let (side, selection) = (&self.definition.source, self.definition.selection_digest());
+        let side = &self.definition.source;
+        let selection = self.definition.selection_digest();
         // A queue of another type would keep the stream's owner from declaring it again.
         let awaits_stream =
             self.progress.record().stream.is_some_and(|it| it.selection == selection)
@@ -466,7 +473,8 @@ impl Shovel {
 
     /// Gives up the durable queue of a source exchange, if there is one.
     async fn release_tap(&self, cx: &LinkContext) -> Result<(), LinkError> {
-        let (definition, progress) = (&self.definition, &self.progress);
+        let definition = &self.definition;
+        let progress = &self.progress;
         if progress.record().tap.is_none() {
             return Ok(());
         }

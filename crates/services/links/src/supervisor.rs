@@ -233,7 +233,8 @@ impl Supervisor {
 
     fn start_or_stop(&self, state: &mut State, delay: Duration) {
         let mut rooms = self.rooms(&state.entries);
-        let (now, mut n_over_limit) = (self.environment.now(), 0);
+        let now = self.environment.now();
+        let mut n_over_limit = 0;
         let over_limit: Arc<str> =
             format!("this node runs {} links already, which is its limit", self.links_max).into();
         for (id, entry) in &mut state.entries {

@@ -60,7 +60,8 @@ impl RequestHead {
 
     /// Returns the same request with a different query string.
     pub(crate) fn with_query(&self, query: String) -> Self {
-        let (method, path) = (self.method.clone(), self.path.clone());
+        let method = self.method.clone();
+        let path = self.path.clone();
         Self { method, path, query, reason: self.reason.clone(), local_only: self.local_only }
     }
 

@@ -138,7 +138,8 @@ fn alarm(PeerAlarm { node, alarm }: &PeerAlarm) -> Finding {
 }
 
 fn summary(facts: &Facts, flow: &QueueFlow) -> String {
-    let (ready, unacked) = (count(flow.counts.ready, "message"), flow.counts.unacked);
+    let ready = count(flow.counts.ready, "message");
+    let unacked = flow.counts.unacked;
     let consumers = count(flow.consumers.len() as u64, "consumer");
     let mut text =
         format!("{ready} ready, {unacked} unacknowledged, {consumers}; led by {}", facts.node);

@@ -31,7 +31,9 @@ impl PasswordHasher {
 
     /// Hashes a password. With a slow algorithm, first waits for a permit.
     pub(crate) async fn hash(&self, password: &str) -> PasswordHash {
-        let (algorithm, salt, password) = (self.algorithm, (self.salt)(), password.to_owned());
+        let algorithm = self.algorithm;
+        let salt = (self.salt)();
+        let password = password.to_owned();
         let make = move || PasswordHash::new(algorithm, password.as_bytes(), salt);
         if !algorithm.is_slow() {
             return make();

@@ -339,7 +339,8 @@ fn page(page: &str, size: Option<&str>, size_max: usize) -> Result<Page, ApiErro
     let number = |text: &str| {
         text.parse::<i64>().map_err(|_| ApiError::bad_request("Pagination parameters are invalid"))
     };
-    let (page, size) = (number(page)?, size.map(number).transpose()?);
+    let page = number(page)?;
+    let size = size.map(number).transpose()?;
     let fits = |n: i64, max: usize| usize::try_from(n).ok().filter(|n| (1..=max).contains(n));
     let default = PAGE_SIZE_DEFAULT as i64;
     match (fits(page, usize::MAX), fits(size.unwrap_or(default), size_max)) {

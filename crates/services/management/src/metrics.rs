@@ -101,7 +101,8 @@ async fn detailed(
     let values = |key: &'static str| {
         pairs.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.clone())
     };
-    let (groups, vhosts) = (Some(values("family").collect()), values("vhost").collect());
+    let groups = Some(values("family").collect());
+    let vhosts = values("vhost").collect();
     let patterns: Vec<String> = values("queue").collect();
     drop(pairs);
     let workers = if patterns.is_empty() { &DETAILING } else { &MATCHING };

@@ -165,7 +165,8 @@ impl State {
     }
 
     pub(super) fn refs_of(&self, slot: Slot) -> Vec<BodyId> {
-        let (first, last) = (BodyId([0; 16]), BodyId([0xff; 16]));
+        let first = BodyId([0; 16]);
+        let last = BodyId([0xff; 16]);
         self.by_slot.range((slot, first)..=(slot, last)).map(|(_, id)| *id).collect()
     }
 

@@ -253,7 +253,8 @@ impl RocksMeta {
 
 impl MetaStore for RocksMeta {
     fn append(&self, first: u64, entries: &[&[u8]]) -> Result<(), MetaError> {
-        let (log, mut batch) = (self.family(LOG)?, WriteBatch::default());
+        let log = self.family(LOG)?;
+        let mut batch = WriteBatch::default();
         for (index, entry) in (first..).zip(entries) {
             let key = index.to_be_bytes();
             batch.put_cf(log, key, with_checksum(&key, entry));
@@ -262,14 +263,16 @@ impl MetaStore for RocksMeta {
     }
 
     fn truncate(&self, from: u64) -> Result<(), MetaError> {
-        let (log, mut batch) = (self.family(LOG)?, WriteBatch::default());
+        let log = self.family(LOG)?;
+        let mut batch = WriteBatch::default();
         batch.delete_range_cf(log, from.to_be_bytes(), u64::MAX.to_be_bytes());
         self.write(batch)
     }
 
     fn purge(&self, upto: u64, mark: &[u8]) -> Result<(), MetaError> {
-        let (log, state, mut batch) =
-            (self.family(LOG)?, self.family(STATE)?, WriteBatch::default());
+        let log = self.family(LOG)?;
+        let state = self.family(STATE)?;
+        let mut batch = WriteBatch::default();
         let key = name(MetaKey::Purged);
         batch.put_cf(state, key, with_checksum(key, mark));
         batch.delete_range_cf(log, 0_u64.to_be_bytes(), upto.saturating_add(1).to_be_bytes());
@@ -280,7 +283,8 @@ impl MetaStore for RocksMeta {
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(until.to_be_bytes());
         options.set_iterate_lower_bound(from.to_be_bytes());
-        let (log, start) = (self.family(LOG)?, from.to_be_bytes());
+        let log = self.family(LOG)?;
+        let start = from.to_be_bytes();
         let mode = IteratorMode::From(&start, Direction::Forward);
         let entries = self.db.iterator_cf_opt(log, options, mode);
         entries.map(|entry| self.log_entry(self.translated(entry)?)).collect()
@@ -304,7 +308,8 @@ impl MetaStore for RocksMeta {
         let family = self.family(SNAPSHOT)?;
         let mut n_parts: u32 = 0;
         for part in snapshot.data.chunks(PART_BYTES) {
-            let (key, mut batch) = (part_key(number, n_parts), WriteBatch::default());
+            let key = part_key(number, n_parts);
+            let mut batch = WriteBatch::default();
             batch.put_cf(family, key, with_checksum(&key, part));
             self.write(batch)?;
             n_parts += 1;
@@ -319,7 +324,8 @@ impl MetaStore for RocksMeta {
 
     fn snapshot(&self) -> Result<Option<MetaSnapshot>, MetaError> {
         let Some((number, n_parts, header)) = self.snapshot_entry()? else { return Ok(None) };
-        let (family, mut data) = (self.family(SNAPSHOT)?, Vec::new());
+        let family = self.family(SNAPSHOT)?;
+        let mut data = Vec::new();
         for part in 0..n_parts {
             let key = part_key(number, part);
             let bytes = self.translated(self.db.get_cf(family, key))?;
@@ -471,7 +477,8 @@ fn io(path: &Path, error: &std::io::Error) -> MetaError {
 }
 
 fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
-    let (path, reason) = (path.to_owned(), error.to_string());
+    let path = path.to_owned();
+    let reason = error.to_string();
     match error {
         StoreError::DiskFull { .. } => MetaError::Full { path, reason },
         StoreError::Damaged { what, detail } => damaged(&path, &format!("{what}: {detail}")),
@@ -481,7 +488,8 @@ fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
 
 /// Classifies a RocksDB error.
 fn translate(path: &Path, error: &rocksdb::Error) -> MetaError {
-    let (path, text) = (path.to_owned(), error.to_string());
+    let path = path.to_owned();
+    let text = error.to_string();
     if is_damage(error) {
         MetaError::Damaged { path, what: text }
     } else if text.contains("No space left") {

@@ -157,7 +157,8 @@ pub(super) fn read(
     database: &Path,
     key: &ChunkKey,
 ) -> Result<(Bytes, ChunkIndex), ReadError> {
-    let (place, name) = (StoredItem::Chunk(*key), keys::chunk(key));
+    let place = StoredItem::Chunk(*key);
+    let name = keys::chunk(key);
     let value = required_value(place, Column::ChunkIndex, db.get(Column::ChunkIndex, &name))?;
     let (index, data) = frame::verify_index(place, &name, &value)?;
     let span = match data {

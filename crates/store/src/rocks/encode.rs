@@ -108,7 +108,8 @@ impl Encoder<'_> {
     }
 
     fn chunk(&mut self, mut chunk: ChunkPut, location: &ChunkLocation, gcn: Gcn) {
-        let (name, data) = (keys::chunk(&chunk.key(gcn)), location.address());
+        let name = keys::chunk(&chunk.key(gcn));
+        let data = location.address();
         match location {
             ChunkLocation::Database => {
                 let mut value = chunk.data.take_bytes();
@@ -214,7 +215,8 @@ impl Encoder<'_> {
     }
 
     fn retire(&mut self, upto: Gcn) {
-        let (db, ops) = (self.db, &mut self.ops);
+        let db = self.db;
+        let ops = &mut self.ops;
         for gcn in self.writer.window.upto(upto) {
             ops.single_delete_cf(db.handle(Column::Log), gcn.0.to_be_bytes());
         }

@@ -75,7 +75,9 @@ impl Collector {
             let writer = store.writer.lock();
             (writer.log.segments.last_number_and_size(), writer.chunks.count())
         };
-        let (small, large, room) = (segment_bytes / 4, segment_bytes * 8, free / 2);
+        let small = segment_bytes / 4;
+        let large = segment_bytes * 8;
+        let room = free / 2;
         let written = store.counters.written_bytes.load(Ordering::Relaxed);
         let (start, written_before, chunks_before) =
             *self.period.get_or_insert((now, written, chunks));
@@ -85,7 +87,9 @@ impl Collector {
             self.is_quiet = written - written_before < small;
             self.is_at_rest = self.is_quiet && chunks == chunks_before;
         }
-        let (is_quiet, is_at_rest, budget) = (self.is_quiet, self.is_at_rest, bytes.min(room));
+        let is_quiet = self.is_quiet;
+        let is_at_rest = self.is_at_rest;
+        let budget = bytes.min(room);
         let pass = Pass { now, ends_period, is_quiet, is_at_rest, small, large, budget, room };
         let mut done = GcReport::default();
         self.segments.collect(store, &pass, &mut done)?;

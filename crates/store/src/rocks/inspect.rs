@@ -118,7 +118,8 @@ impl std::fmt::Display for CheckReport {
         writeln!(f, "group commits up to {}", self.last)?;
         writeln!(f, "records      {:>10} {:>14} bytes", self.records, self.record_bytes)?;
         writeln!(f, "checkpoints  {:>10}", self.checkpoints)?;
-        let (n, messages) = (self.chunks, self.chunk_messages);
+        let n = self.chunks;
+        let messages = self.chunk_messages;
         writeln!(f, "chunks       {n:>10} {:>14} bytes, {messages} messages", self.chunk_bytes)?;
         let refs = self.body_refs;
         writeln!(f, "bodies       {:>10} {:>14} bytes, {refs} refs", self.bodies, self.body_bytes)?;

@@ -411,7 +411,8 @@ impl<'a> Repairer<'a> {
     ) -> Result<(), StoreError> {
         self.reserve_slot(key.slot);
         self.contents.entry(key.slot).or_default().push((*key, *index));
-        let (name, mut value) = (keys::chunk(key), data.to_vec());
+        let name = keys::chunk(key);
+        let mut value = data.to_vec();
         frame::seal_chunk(&name, index, &mut value);
         self.put(Column::Chunk, &name, &value)?;
         self.put(
@@ -424,7 +425,8 @@ impl<'a> Repairer<'a> {
     /// Copies the referenced bodies and their references. The keys in slot order are read only if
     /// those in body order are corrupt.
     fn bodies(&mut self) -> Result<(), StoreError> {
-        let (before, unreadable) = (self.report.n_damaged, self.unreadable);
+        let before = self.report.n_damaged;
+        let unreadable = self.unreadable;
         self.each(Column::BodyRef, |repairer, name, _| match ref_keys::parse_by_body(name) {
             Some((id, slot)) => repairer.body_ref(id, slot),
             None => Ok(()),

@@ -48,7 +48,8 @@ impl Span {
     /// # Errors
     /// Disk errors.
     pub(crate) fn scan(&self, ranges: &[RecordPart]) -> io::Result<Result<ScannedParts, String>> {
-        let (number, len) = (self.segment.number, self.bytes as usize);
+        let number = self.segment.number;
+        let len = self.bytes as usize;
         let mut head = [0; layout::ENTRY_HEADER];
         if let Err(defect) = self.segment.read_into(self.at, &mut head)? {
             return Ok(Err(defect));

@@ -109,7 +109,8 @@ impl Condition {
         pairs: impl IntoIterator<Item = (Field<'static>, Value<'a>)>,
         mut test: impl FnMut(Field<'static>, Value<'a>) -> Result<Node, Error>,
     ) -> Result<Self, Error> {
-        let (mut nodes, mut n_bytes) = (Vec::new(), 0);
+        let mut nodes = Vec::new();
+        let mut n_bytes = 0;
         for (field, value) in pairs {
             n_bytes += field.heap_bytes() + value.heap_bytes();
             if n_bytes > MAX_VALUES_BYTES {
@@ -160,7 +161,8 @@ fn property_test(field: Field<'static>, value: Value<'_>) -> Result<Node, Error>
 
 /// Refuses a value that a field of the `properties` section could never equal.
 fn check_type(field: &Field<'_>, value: Value<'_>) -> Result<(), Error> {
-    let (is_integer, is_bytes) = (value.integer().is_some(), value.bytes().is_some());
+    let is_integer = value.integer().is_some();
+    let is_bytes = value.bytes().is_some();
     let (fits, wanted) = match field {
         Field::MessageId | Field::CorrelationId => {
             (is_integer || is_bytes, "an integer, UUID, binary or string")

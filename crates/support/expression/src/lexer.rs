@@ -36,7 +36,8 @@ pub(crate) fn tokens(text: &str, syntax: Syntax) -> Result<Vec<Token<'_>>, Error
     if text.chars().nth(max_chars).is_some() {
         return Err(Error::new(format!("the expression is longer than {max_chars} characters")));
     }
-    let (mut lexer, mut tokens) = (Lexer { rest: text, syntax }, Vec::new());
+    let mut lexer = Lexer { rest: text, syntax };
+    let mut tokens = Vec::new();
     loop {
         lexer.take_while(char::is_whitespace);
         let offset = text.len() - lexer.rest.len();
@@ -119,7 +120,8 @@ impl<'a> Lexer<'a> {
     /// Reads from `open` to `close`. A doubled `close` stands for itself, as does `[[` in a stream
     /// filter.
     fn quoted(&mut self, open: char, close: char) -> Result<String, String> {
-        let (mut content, mut chars) = (String::new(), self.rest[1..].chars());
+        let mut content = String::new();
+        let mut chars = self.rest[1..].chars();
         while let Some(c) = chars.next() {
             let is_special = c == close || (c == open && self.syntax == Syntax::Stream);
             if is_special && chars.as_str().starts_with(c) {

@@ -26,7 +26,9 @@ impl Pattern {
         }
         let escape = escape.map(str::parse::<char>).transpose();
         let escape = escape.map_err(|_| "the pattern's ESCAPE must be exactly one character")?;
-        let (mut runs, mut run, mut chars) = (Vec::new(), Vec::new(), text.chars());
+        let mut runs = Vec::new();
+        let mut run = Vec::new();
+        let mut chars = text.chars();
         while let Some(c) = chars.next() {
             match c {
                 _ if Some(c) == escape => {
@@ -90,7 +92,8 @@ impl Search {
                  {MAX_WILDCARD_RUN_CHARS} characters"
             ));
         }
-        let (mut masks, mut default_mask) = (BTreeMap::<char, u64>::new(), 0);
+        let mut masks = BTreeMap::<char, u64>::new();
+        let mut default_mask = 0;
         for (index, slot) in run.iter().enumerate() {
             match slot {
                 Some(c) => *masks.entry(*c).or_default() |= 1 << index,
@@ -106,7 +109,8 @@ impl Search {
         match self {
             Self::Literal(literal) => text.split_once(&**literal).map(|(_, rest)| rest),
             Self::Wildcards { masks, default_mask, last_bit } => {
-                let (mut state, mut chars) = (0, text.chars());
+                let mut state = 0;
+                let mut chars = text.chars();
                 while state & last_bit == 0 {
                     let found = masks.binary_search_by_key(&chars.next()?, |(c, _)| *c);
                     state = (state << 1 | 1) & found.map_or(*default_mask, |index| masks[index].1);

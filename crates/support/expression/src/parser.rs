@@ -112,7 +112,8 @@ impl<'a> Parser<'a> {
         if let Some(comparison) = self.eat_one_of(COMPARISONS) {
             return Ok(Node::Compare(subject.into(), comparison, self.sum()?.into()));
         }
-        let (has_is, has_not) = (self.eat("IS"), self.eat("NOT"));
+        let has_is = self.eat("IS");
+        let has_not = self.eat("NOT");
         let node = if has_is {
             self.require("NULL")?;
             Node::IsNull(subject.into())
@@ -138,8 +139,8 @@ impl<'a> Parser<'a> {
         let is_constant = |node: &Node| matches!(node, Node::Constant(_));
         let is_stream = self.syntax == Syntax::Stream;
         if !(is_stream || is_constant(&pattern) && escape.iter().all(is_constant)) {
-            let (pattern, escape) = (pattern.into(), escape.map(Box::new));
-            return Ok(Node::ComputedLike { subject, pattern, escape });
+            let escape = escape.map(Box::new);
+            return Ok(Node::ComputedLike { subject, pattern: pattern.into(), escape });
         }
         let text = self.string(at, &pattern)?;
         let escape = escape.as_ref().map(|escape| self.string(at, escape)).transpose()?;
@@ -164,7 +165,8 @@ impl<'a> Parser<'a> {
     }
 
     fn chain(&mut self, table: &[(&str, Arithmetic)], operand: fn(&mut Self) -> Parsed) -> Parsed {
-        let (first, mut steps) = (operand(self)?, Vec::new());
+        let first = operand(self)?;
+        let mut steps = Vec::new();
         while let Some(operator) = self.eat_one_of(table) {
             steps.push((operator, operand(self)?));
         }

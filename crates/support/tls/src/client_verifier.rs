@@ -58,7 +58,8 @@ impl ClientVerifier {
         if authorities.is_empty() {
             return Err(TlsError::Unset("tls.cacertfile"));
         }
-        let (mut all, mut roots) = (RootCertStore::empty(), RootCertStore::empty());
+        let mut all = RootCertStore::empty();
+        let mut roots = RootCertStore::empty();
         let mut intermediates = Vec::new();
         for authority in &authorities {
             all.add(authority.clone())?;
@@ -92,7 +93,8 @@ impl ClientVerifier {
         let candidates: Vec<CertificateDer<'_>> =
             known.chain(sent.iter().map(|der| &**der)).map(CertificateDer::from).collect();
         let check_depth = depth_check(self.depth);
-        let (roots, usage) = (&self.roots.roots, KeyUsage::client_auth());
+        let roots = &self.roots.roots;
+        let usage = KeyUsage::client_auth();
         let path = own
             .verify_for_usage(algorithms, roots, &candidates, now, usage, None, Some(&check_depth))
             .map_err(rejection)?;

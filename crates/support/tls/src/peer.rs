@@ -37,7 +37,8 @@ impl PeerConfigs {
         for authority in authorities {
             roots.add(authority)?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(provider());
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()

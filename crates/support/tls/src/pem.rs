@@ -38,7 +38,8 @@ pub fn certificates(
     key: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let (file, what) = (NamedFile { key, path }, "certificates");
+    let file = NamedFile { key, path };
+    let what = "certificates";
     certificates_in(&file.read(what)?).map_err(|reason| file.error(what, reason))
 }
 

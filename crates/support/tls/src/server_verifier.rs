@@ -155,7 +155,8 @@ impl ServerCertVerifier for ServerVerifier {
         let Some(Authorities { store, certificates }) = &*authorities else {
             return Ok(ServerCertVerified::assertion());
         };
-        let (parsed, all) = (ParsedCertificate::try_from(certificate)?, self.algorithms.all);
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let all = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(&parsed, store, intermediates, now, all) {
             // webpki checks the validity period before the CA flag.
             Err(Error::InvalidCertificate(CertificateError::Other(error)))

@@ -173,7 +173,8 @@ impl Command {
         let file = named.or_else(|| is_piped.then_some("-")).context("no file is given")?;
         let vhost =
             if invocation.object == "cluster" { String::new() } else { self.vhost_segment() };
-        let (path, host) = (format!("/definitions{vhost}"), self.endpoint.host());
+        let path = format!("/definitions{vhost}");
+        let host = self.endpoint.host();
         if invocation.verb == "import" {
             self.endpoint.send(Method::POST, &path, Some(read(file)?)).await?;
             self.report(&format!("Uploaded definitions from \"{file}\" to {host}."));

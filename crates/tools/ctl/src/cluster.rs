@@ -296,7 +296,8 @@ fn feature_level(status: &ClusterStatus) -> Vec<String> {
     let supported = status.feature_level_supported;
     let mut lines = vec![format!("feature level {level} (this node supports level {supported})")];
     for blocker in &status.feature_level_blockers {
-        let (name, reason) = (blocker.name.as_deref().unwrap_or("a removed node"), &blocker.reason);
+        let name = blocker.name.as_deref().unwrap_or("a removed node");
+        let reason = &blocker.reason;
         lines.push(format!("  held back by {name}, which {reason}"));
     }
     lines.extend(level_changes(status, supported));

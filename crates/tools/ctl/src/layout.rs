@@ -80,7 +80,8 @@ impl Grid {
         R: IntoIterator<Item = C>,
         C: AsRef<str>,
     {
-        let (mut table, mut oversized) = (Table::new(), Vec::new());
+        let mut table = Table::new();
+        let mut oversized = Vec::new();
         table.load_preset(preset);
         for row in rows {
             let cells = row.into_iter().map(|cell| {

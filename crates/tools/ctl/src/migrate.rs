@@ -205,9 +205,11 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     let check =
         if args.without_sections { SectionCheck::NONE } else { SectionCheck::of(from).await? };
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
-    let (mut n_moved, mut has_copies) = (0, false);
+    let mut n_moved = 0;
+    let mut has_copies = false;
     for queue in &queues {
-        let (vhost, name) = (&*queue.vhost, &*queue.name);
+        let vhost = &*queue.vhost;
+        let name = &*queue.name;
         let mut outcome = Outcome::default();
         let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
         if let Err(error) = check.run(queue, &interrupt).await {
@@ -285,7 +287,8 @@ async fn drain(
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    let (vhost, name) = (&*queue.vhost, &*queue.name);
+    let vhost = &*queue.vhost;
+    let name = &*queue.name;
     let mut source = Source::open(endpoint, name, interrupt.clone())?;
     outcome.n_consumers = source.n_consumers();
     if source.is_empty() {

@@ -149,7 +149,8 @@ impl PluginsArgs {
             matches!(&self.verb, Verb::Disable { plugins } if options.all && plugins.is_empty());
         if is_all_disabled {
             // A list that cannot be written lacks the plugins that were enabled since the start.
-            let (broker, mut all) = (Broker::find(target, options)?, file.read());
+            let broker = Broker::find(target, options)?;
+            let mut all = file.read();
             if let Some(broker) = &broker {
                 all.extend(broker.listening.iter().filter(|name| opens_listener(name)).cloned());
             }
@@ -232,7 +233,8 @@ fn is_enabled(
         1 => format!("{noun} {} is", join(names)),
         _ => format!("{noun}s {} are", join(names)),
     };
-    let (node, mut available) = (options.node(), enabled.running());
+    let node = options.node();
+    let mut available = enabled.running();
     if options.offline {
         available = &available & &enabled.all;
     }

@@ -63,7 +63,8 @@ fn describe_atom(atom: &str, path: &str) -> String {
 /// Replaces each term in `text` that is a known error or contains a binary. Other brackets may be
 /// part of a name or a pattern.
 fn replace_terms(text: &str) -> String {
-    let (mut out, mut rest) = (String::new(), text);
+    let mut out = String::new();
+    let mut rest = text;
     while let Some(at) = rest.find(['[', '{', '#', '<']) {
         let (before, candidate) = rest.split_at(at);
         out.push_str(before);

@@ -94,9 +94,15 @@ impl Target {
     /// Returns the broker at a management URL, which is parsed on each request.
     #[must_use]
     pub fn remote(url: &str, trust: TlsOptions) -> Self {
-        let (url, host) = (Some(url.to_owned()), LocalHost::default());
-        let (remote_client, missing) = (OnceLock::new(), MissingNodes::default());
-        Self { data_dir: None, url, trust, host, remote_client, missing }
+        let url = Some(url.to_owned());
+        Self {
+            data_dir: None,
+            url,
+            trust,
+            host: LocalHost::default(),
+            remote_client: OnceLock::new(),
+            missing: MissingNodes::default(),
+        }
     }
 
     /// Returns the broker on this machine, in `data_dir` or else in a directory of `host`.

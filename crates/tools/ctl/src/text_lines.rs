@@ -47,7 +47,8 @@ impl<R: BufRead> TextLines<R> {
 
     fn read_utf16(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<String> {
         let invalid = || io::Error::new(ErrorKind::InvalidData, "the text is not valid UTF-16");
-        let (mut units, mut pair) = (Vec::new(), [0; 2]);
+        let mut units = Vec::new();
+        let mut pair = [0; 2];
         while units.last() != Some(&u16::from(b'\n')) && !self.reader.fill_buf()?.is_empty() {
             self.reader.read_exact(&mut pair).map_err(|error| match error.kind() {
                 ErrorKind::UnexpectedEof => invalid(),

@@ -185,8 +185,8 @@ fn history_lines(History { step, points, busiest, .. }: &History) -> Vec<String>
         let header = ["busiest queue", "vhost", "ready", "unacked", "in /s", "out /s"];
         let rows = busiest.iter().map(|it| {
             let [ready, unacked] = [it.messages_ready, it.messages_unacknowledged];
-            let (publish, deliver) =
-                (format!("{:.1}", it.publish), format!("{:.1}", it.deliver_get));
+            let publish = format!("{:.1}", it.publish);
+            let deliver = format!("{:.1}", it.deliver_get);
             [
                 it.name.clone(),
                 it.vhost.clone(),

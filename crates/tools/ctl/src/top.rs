@@ -77,7 +77,8 @@ async fn watch(args: &TopArgs, first: Snapshot) -> anyhow::Result<ExitCode> {
     let mut screen = Screen::enter()?;
     let interval = Duration::from_secs_f64(args.interval.clamp(0.2, 3600.0));
     let mut view = View { snapshot: first, problem: None };
-    let (mut wanted, mut delay) = ((args.list, args.sort), interval);
+    let mut wanted = (args.list, args.sort);
+    let mut delay = interval;
     loop {
         let mut refresh = pin!(async move {
             sleep(delay).await;

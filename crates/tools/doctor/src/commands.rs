@@ -68,7 +68,8 @@ pub(super) fn calls_of_tools(script: &str, place: &str, report: &mut Report) -> 
     for words in commands(script) {
         let is_tool = |word: &String| TOOLS.contains(&base_name(word));
         let Some(at) = words.iter().position(is_tool) else { continue };
-        let (tool, mut rest) = (base_name(&words[at]), words[at + 1..].iter());
+        let tool = base_name(&words[at]);
+        let mut rest = words[at + 1..].iter();
         while let Some(word) = rest.next() {
             if OPTIONS_WITH_VALUE.contains(&word.as_str()) {
                 rest.next();

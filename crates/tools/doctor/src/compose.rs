@@ -257,7 +257,8 @@ impl Project<'_> {
 /// such values are kept out of repositories.
 pub(super) fn interpolate(text: &str, variables: &Variables) -> String {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let (mut result, mut rest) = (String::new(), text);
+    let mut result = String::new();
+    let mut rest = text;
     while result.len() <= VALUE_BYTES_MAX
         && let Some((before, after)) = rest.split_once('$')
     {

@@ -158,7 +158,8 @@ impl Deployment {
         host: Host,
         report: &mut Report,
     ) -> Vec<PathBuf> {
-        let (mut topology, mut covered) = (Some(dry_run_topology(config)), Vec::new());
+        let mut topology = Some(dry_run_topology(config));
+        let mut covered = Vec::new();
         if !config.definitions.url.is_empty() {
             let name = &self.name;
             report.skip(&format!("{name}: the definitions at its URL, which is not fetched"));

@@ -109,7 +109,8 @@ fn list(
 
 /// Returns the directory that would be `/etc/rabbitmq`, if the file is one of RabbitMQ's.
 fn home_of(path: &Path, has_containers: bool) -> Option<&Path> {
-    let (name, directory) = (lower_name(path), directory_of(path));
+    let name = lower_name(path);
+    let directory = directory_of(path);
     if lower_name(directory) == "conf.d" && has_extension(path, "conf") {
         // Other programs have such a directory too, but no dotted keys with `=`.
         let text = Files::default().read(path).ok()?.text;

@@ -40,7 +40,8 @@ pub(super) fn read(path: &Path, context: &Path, report: &mut Report) -> Option<D
     let text = Files::default().read(path).ok()?.text;
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-    let (mut stage, mut directory) = (None, PathBuf::from("/"));
+    let mut stage = None;
+    let mut directory = PathBuf::from("/");
     let mut arguments = BTreeMap::new();
     let mut has_broker = text.contains("rabbitmq-server");
     for (instruction, rest) in text.lines().filter_map(|line| line.split_once(char::is_whitespace))
@@ -64,7 +65,8 @@ pub(super) fn read(path: &Path, context: &Path, report: &mut Report) -> Option<D
             ("COPY" | "ADD", [sources @ .., target], Some(stage)) if !is_from_stage => {
                 let target = (directory.join(target), target.ends_with(['/', '.']));
                 if sources.iter().any(|source| source.contains("://") || source.starts_with("<<")) {
-                    let (name, target) = (&stage.name, target.0.display());
+                    let name = &stage.name;
+                    let target = target.0.display();
                     report.skip(&format!("{name}: the download or here-document for {target}"));
                 }
                 for source in sources.iter().filter(|source| !source.contains("://")) {

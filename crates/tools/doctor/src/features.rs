@@ -134,7 +134,8 @@ pub(super) fn definitions(
         version(text(&document, "rabbit_version"), report);
     }
     for exchange in entries(&document, "exchanges") {
-        let (vhost, name) = (text(exchange, "vhost"), text(exchange, "name"));
+        let vhost = text(exchange, "vhost");
+        let name = text(exchange, "name");
         match text(exchange, "type") {
             "x-local-random" => {
                 let summary =

@@ -181,7 +181,8 @@ pub fn examine(args: &DoctorArgs, host: Host) -> anyhow::Result<Report> {
 /// Examines the manifests or values in a stream.
 fn examine_manifests(name: &str, input: impl Read, host: Host) -> anyhow::Result<Report> {
     let text = decode(input).with_context(|| format!("cannot read {name}"))?;
-    let (mut manifests, mut report) = (kubernetes::Manifests::default(), Report::new(name));
+    let mut manifests = kubernetes::Manifests::default();
+    let mut report = Report::new(name);
     manifests.add_text(Path::new(name), &text, true);
     match (manifests.examine(true, host, &mut report)?, manifests.first_unread()) {
         (0, Some(reason)) => anyhow::bail!("{reason}"),

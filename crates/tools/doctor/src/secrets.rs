@@ -34,7 +34,8 @@ pub(super) fn hide(message: &str, secrets: &BTreeSet<String>) -> String {
     let is_switch = |value: &str| matches!(value, "" | "yes" | "no" | "true" | "false");
     let mut longest_first: Vec<&String> = secrets.iter().filter(|it| !is_switch(it)).collect();
     longest_first.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    let (mut result, mut rest) = (String::new(), message);
+    let mut result = String::new();
+    let mut rest = message;
     while let Some(letter) = rest.chars().next() {
         let mut after =
             longest_first.iter().filter_map(|secret| rest.strip_prefix(secret.as_str()));

@@ -108,7 +108,8 @@ impl Loader<'_> {
     }
 
     fn mapping(&mut self, depth: usize) -> anyhow::Result<Value> {
-        let (mut own, mut merged) = (Map::new(), Vec::new());
+        let mut own = Map::new();
+        let mut merged = Vec::new();
         loop {
             let (key, line) = match self.parser.next_token()? {
                 (Event::MappingEnd, _) => break,

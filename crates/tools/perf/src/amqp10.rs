@@ -34,7 +34,8 @@ struct Connection {
 impl Connection {
     /// Logs in and begins a session.
     fn open(plan: &RunPlan, name: &str, buffer: usize) -> Result<Self, PerfError> {
-        let (uri, mut out) = (&plan.endpoint.uri, BytesMut::new());
+        let uri = &plan.endpoint.uri;
+        let mut out = BytesMut::new();
         let settings = Settings {
             credentials: Credentials::Plain(&uri.user, &uri.password),
             hostname: &format!("vhost:{}", uri.vhost),
@@ -44,7 +45,8 @@ impl Connection {
             frame_bytes_max: FRAME_BYTES_MAX,
             message_bytes_max: MESSAGE_BYTES_MAX,
         };
-        let (stream, session) = (plan.endpoint.dial(buffer)?, Session::start(&settings, &mut out));
+        let stream = plan.endpoint.dial(buffer)?;
+        let session = Session::start(&settings, &mut out);
         stream.socket.set_write_timeout(Some(POLL_INTERVAL))?;
         let input = ReadBuffer::new(buffer);
         let mut connection = Self { stream, input, out, session, ticked_at: Instant::now() };
@@ -75,7 +77,8 @@ impl Connection {
         limit: Duration,
         is_done: impl Fn(&Session, usize) -> bool,
     ) -> Result<(), PerfError> {
-        let (deadline, mut n_attached) = (Instant::now() + limit, 0);
+        let deadline = Instant::now() + limit;
+        let mut n_attached = 0;
         while !is_done(&self.session, n_attached) {
             if Instant::now() > deadline {
                 return Err(ClientError::Timeout { request, seconds: limit.as_secs() }.into());

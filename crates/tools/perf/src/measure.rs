@@ -107,7 +107,8 @@ impl<'r> Meter<'r> {
 
     /// Returns the statistics since the previous call; called about once per second.
     pub(super) fn tick(&mut self) -> Tick {
-        let (last, now) = (self.last, Snapshot::take(self.run));
+        let last = self.last;
+        let now = Snapshot::take(self.run);
         self.last = now;
         let per_second = |n: u64| n as f64 / (now.at - last.at).as_secs_f64().max(1e-9);
         let (latency, confirm_latency) = self.collect();
@@ -125,7 +126,8 @@ impl<'r> Meter<'r> {
     /// Moves the threads' new samples into the totals. Returns the delivery and confirm percentiles
     /// of those samples.
     pub(super) fn collect(&mut self) -> (Option<Percentiles>, Option<Percentiles>) {
-        let (mut latency, mut confirm_latency) = (Latency::new(), Latency::new());
+        let mut latency = Latency::new();
+        let mut confirm_latency = Latency::new();
         for consumer in &self.run.consumers {
             latency.merge_from(&mut consumer.latency.lock());
         }
@@ -158,7 +160,8 @@ impl<'r> Meter<'r> {
     }
 
     fn broker_cpu(&self, messages: u64, seconds: f64) -> Option<BrokerCpu> {
-        let (start, end) = (self.broker_start.as_ref()?, self.broker_end.as_ref()?);
+        let start = self.broker_start.as_ref()?;
+        let end = self.broker_end.as_ref()?;
         (messages > 0).then(|| end.per_message(start, messages, seconds))
     }
 
@@ -191,7 +194,9 @@ impl<'r> Meter<'r> {
     ) -> Summary {
         let plan = &self.run.plan;
         let total = Snapshot::take(self.run);
-        let (start, sent_end, received_end) = (self.start, self.sent_end, self.received_end);
+        let start = self.start;
+        let sent_end = self.sent_end;
+        let received_end = self.received_end;
         let sending = (sent_end.at - start.at).as_secs_f64().max(1e-9);
         let receiving = (received_end.at - start.at).as_secs_f64().max(1e-9);
         let sent_per_second = (sent_end.sent - start.sent) as f64 / sending;

@@ -43,7 +43,8 @@ pub(super) fn run(
     if plan.confirms > 0 {
         client.enable_confirms(CHANNEL)?;
     }
-    let (frame_max, keys) = (client.frame_max, plan.producer_routing_keys(index));
+    let frame_max = client.frame_max;
+    let keys = plan.producer_routing_keys(index);
     let batch = Batch::new(&Publish::new(plan, index, &keys, frame_max), buffer)?;
     let (mut stream, input) = client.into_parts();
     stream.socket.set_write_timeout(Some(POLL_INTERVAL))?;
@@ -232,7 +233,8 @@ impl Producer<'_> {
     /// Writes the next `n` messages. If the run stops meanwhile, stops at a message boundary.
     fn write(&mut self, n: usize) -> Result<(), PerfError> {
         let range = self.batch.range(self.next, n);
-        let (mut at, mut end) = (range.start, range.end);
+        let mut at = range.start;
+        let mut end = range.end;
         let mut deadline = None;
         while at < end {
             match self.stream.write(&self.batch.bytes()[at..end]) {

@@ -51,7 +51,8 @@ pub(super) fn run(dir: &Path, args: &PerfArgs) -> Result<(), PerfError> {
     let append_bytes = args.size * in_flight as usize;
     let appends = u32::try_from(FILE_BYTES / append_bytes.max(1) as u64).unwrap_or(u32::MAX).max(1);
     let file = dir.join(format!("leveret-raw-log-{}", std::process::id()));
-    let (mut took, mut each) = (Duration::ZERO, Vec::new());
+    let mut took = Duration::ZERO;
+    let mut each = Vec::new();
     let start = Instant::now();
     while let Some(time) = limit.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
         let slice = raw_log::run(&file, Load { append_bytes, appends, time, every })

@@ -86,7 +86,8 @@ pub(super) fn churn(
     events: &SyncSender<Event>,
     buffer: usize,
 ) -> Result<(), PerfError> {
-    let (plan, name) = (&run.plan, format!("leveret perf client {index}"));
+    let plan = &run.plan;
+    let name = format!("leveret perf client {index}");
     let queues = plan.producer_queues(index);
     let declares: Vec<_> = queues.iter().map(|queue| queue_declare(plan, queue, false)).collect();
     let probe = plan.endpoint.connect(&name, 0, HANDSHAKE_BUFFER)?;
@@ -134,7 +135,8 @@ impl<'r> Client<'r> {
         events: &SyncSender<Event>,
         mut round_trip: impl FnMut(&mut Self) -> Result<(), PerfError>,
     ) -> Result<(), PerfError> {
-        let (run, state) = (self.run, self.state);
+        let run = self.run;
+        let state = self.state;
         let _ = events.send(Event::Ready);
         if run.wait_for_start().is_none() {
             return Ok(());

@@ -59,7 +59,8 @@ impl Shape {
             return None;
         }
         let len = method_len + header_len + body_len;
-        let (header_at, body_at) = (method_len - 1, len - 1 - body.payload.len());
+        let header_at = method_len - 1;
+        let body_at = len - 1 - body.payload.len();
         Some(Self {
             len,
             front: *bytes.first_chunk()?,

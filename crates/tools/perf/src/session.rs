@@ -45,7 +45,8 @@ pub(super) fn run(
     Usage::read(&plan.broker_pids)
         .map_err(|error| PerfError::Options(format!("--broker-pid: {error}")))?;
     let mut topology = Topology::declare(&plan)?;
-    let (notes, keep) = (std::mem::take(&mut topology.notes), plan.keep);
+    let notes = std::mem::take(&mut topology.notes);
+    let keep = plan.keep;
     let mut result = prefill(&plan, interrupt, progress_out)
         .and_then(|()| execute(plan, topology.broker(), notes, interrupt, progress_out));
     if !keep && let Err(error) = topology.delete() {
@@ -178,7 +179,8 @@ impl<'r> RunSession<'r> {
         scope: &'s Scope<'s, 'r>,
         events: &SyncSender<Event>,
     ) -> Result<(), PerfError> {
-        let (run, size) = (self.run, buffer(&self.run.plan));
+        let run = self.run;
+        let size = buffer(&self.run.plan);
         let (produce, consume) = roles(&run.plan);
         let spawn = |done: Event, work: Work<'r>| {
             let events = events.clone();
@@ -334,7 +336,8 @@ impl<'r> RunSession<'r> {
         let started = Instant::now();
         let mut progress = (started, 0);
         loop {
-            let (received, now) = (self.meter.received(), Instant::now());
+            let received = self.meter.received();
+            let now = Instant::now();
             if received != progress.1 {
                 progress = (now, received);
             }

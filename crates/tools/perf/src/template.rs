@@ -64,7 +64,8 @@ impl<'a> Publish<'a> {
     /// Encodes the properties of one message. Their length is the same for all messages.
     fn encode_properties(&self, group: u32, random: &mut StdRng) -> Result<Vec<u8>, PerfError> {
         let mut new_id = || format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
-        let (id, mut headers) = (new_id(), Vec::new());
+        let id = new_id();
+        let mut headers = Vec::new();
         let mut writer = PropertiesWriter {
             delivery_mode: self.persistent.then_some(2),
             reply_to: self.reply_to.map(str::as_bytes),

@@ -33,7 +33,8 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     let scratch = checkout.scratch("api")?;
     let current = scratch.join("crates");
     document(checkout, process::cargo(checkout.root(), &[]), &current)?;
-    let (released, current) = (Model::read(&released)?, Model::read(&current)?);
+    let released = Model::read(&released)?;
+    let current = Model::read(&current)?;
 
     let additions = fs::read_to_string(checkout.root().join(ADDITIONS)).context(ADDITIONS)?;
     let old = Surface::of(&released, None);

@@ -104,7 +104,8 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         against,
     };
     if has_applications {
-        let (n_rounds, chart) = (options.rounds as usize, options.chart.as_deref());
+        let n_rounds = options.rounds as usize;
+        let chart = options.chart.as_deref();
         applications::run(&runner, &loads, &peers, n_rounds, chart)?;
     }
     if !rows.is_empty() {

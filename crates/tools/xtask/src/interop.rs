@@ -109,7 +109,8 @@ fn lane_ports(n_lanes: u16) -> anyhow::Result<Vec<RangeInclusive<u16>>> {
 fn split_ports(range: &str, n_parts: u16) -> anyhow::Result<Vec<RangeInclusive<u16>>> {
     let split = || {
         let (first, last) = range.split_once('-')?;
-        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+        let first: u16 = first.parse().ok()?;
+        let last: u16 = last.parse().ok()?;
         let size = last.checked_sub(first)?.checked_add(1)? / n_parts;
         let span = size.checked_sub(1)?;
         Some((0..n_parts).map(|n| first + n * size).map(|start| start..=start + span).collect())

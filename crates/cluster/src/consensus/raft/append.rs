@@ -61,7 +61,9 @@ impl Appender {
         mut request: AppendEntriesRequest<Config>,
         send: impl Fn(AppendEntriesRequest<Config>) -> F,
     ) -> AppendResult {
-        let (vote, prev, wanted) = (request.vote, request.prev_log_id, last_of(&request));
+        let vote = request.vote;
+        let prev = request.prev_log_id;
+        let wanted = last_of(&request);
         let slot = if request.entries.is_empty() { &mut self.heartbeat } else { &mut self.entries };
         slot.take_if(|sent| sent.vote != vote || sent.prev != prev || sent.last > wanted);
         if slot.is_some() {
@@ -76,7 +78,8 @@ impl Appender {
             }
             InFlight { vote, prev, last: last_of(&request), task: tokio::spawn(send(request)) }
         });
-        let (result, last) = ((&mut in_flight.task).await, in_flight.last);
+        let result = (&mut in_flight.task).await;
+        let last = in_flight.last;
         *slot = None;
         match result.map_err(|error| Unreachable::new(&error))?? {
             AppendEntriesResponse::Success => {

@@ -51,7 +51,8 @@ impl ApplyBarrier {
         if serving.is_empty() || self.results.is_empty() {
             return;
         }
-        let (upto, mut waits) = (self.shared.applied_upto(), JoinSet::new());
+        let upto = self.shared.applied_upto();
+        let mut waits = JoinSet::new();
         for node in serving {
             waits.spawn(wait_until_applied(network.clone(), Arc::clone(&self.shared), node, upto));
         }

@@ -28,7 +28,9 @@ const LOG_EVERY_POLLS: u32 = 500;
 pub(super) async fn catch_up(raft: &Raft<Config>, shared: &Shared) -> Result<(), String> {
     let metrics = raft.metrics();
     // The commit index to reach, and the poll at which it was read.
-    let (mut target, mut target_at, mut n_polls) = (0, 0, 0_u32);
+    let mut target = 0;
+    let mut target_at = 0;
+    let mut n_polls = 0_u32;
     loop {
         let (applied, leads) = {
             let metrics = metrics.borrow();

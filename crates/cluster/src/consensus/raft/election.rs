@@ -109,7 +109,8 @@ async fn campaign(handler: &RequestHandler, standing: &Standing) {
     }
     let mut answers = JoinSet::new();
     for voter in standing.voters.ids().filter(|voter| *voter != handler.me) {
-        let (network, last) = (handler.network.clone(), standing.last);
+        let network = handler.network.clone();
+        let last = standing.last;
         answers.spawn(async move { ask(&network, voter, last).await.then_some(voter) });
     }
     let would_win = timeout(VOTE_TIMEOUT, has_majority(&standing.voters, handler.me, answers));

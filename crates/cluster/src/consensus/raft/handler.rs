@@ -51,7 +51,9 @@ pub(super) struct RequestHandler {
 
 impl CallHandler for RequestHandler {
     fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal> {
-        let (name, node, has) = (theirs.name.clone(), theirs.node, theirs.log);
+        let name = theirs.name.clone();
+        let node = theirs.node;
+        let has = theirs.log;
         let forgotten = self.shared.with_metadata(|metadata| metadata.is_forgotten(node));
         if forgotten == Some(true) && !raft_members(&self.raft).contains(&node) {
             return Some(HandshakeRefusal::Unknown { name, node });

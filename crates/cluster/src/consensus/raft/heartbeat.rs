@@ -52,7 +52,8 @@ impl HeartbeatTask {
         watcher.spawn(commit_delay::watch(this.handler.clone()));
         let mut interval = tokio::time::interval(Duration::from_millis(HEARTBEAT_MS));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());
+        let mut was_leader = false;
+        let mut recorded_at = (this.handler.clock)();
         let mut ran_at = recorded_at;
         let mut last_durable = (this.durable)();
         loop {

@@ -74,14 +74,16 @@ impl Survey {
         })??;
         let mut queries = JoinSet::new();
         for (id, node) in members {
-            let (transport, own) = (Arc::clone(transport), shared.level.report());
+            let transport = Arc::clone(transport);
+            let own = shared.level.report();
             queries.spawn(async move {
                 let is_own = id == transport.identity().node;
                 let report = if is_own { Ok(own) } else { request(&transport, id).await };
                 (id, node.incarnation, limit(&node, current, report))
             });
         }
-        let (mut survey, mut lowest) = (Self::default(), FeatureLevel::SUPPORTED);
+        let mut survey = Self::default();
+        let mut lowest = FeatureLevel::SUPPORTED;
         while let Some(result) = queries.join_next().await {
             let (id, incarnation, limit) = result.ok()?;
             survey.members.push((id, incarnation));

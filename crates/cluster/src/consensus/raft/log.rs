@@ -62,7 +62,8 @@ impl Recent {
     /// Returns the entries `from..until`, if all of them are cached.
     fn range(&self, from: u64, until: u64) -> Option<Vec<RaftEntry>> {
         let first = self.0.front()?.log_id.index;
-        let (start, end) = (from.checked_sub(first)? as usize, until.checked_sub(first)? as usize);
+        let start = from.checked_sub(first)? as usize;
+        let end = until.checked_sub(first)? as usize;
         (start < end && end <= self.0.len()).then(|| self.0.range(start..end).cloned().collect())
     }
 }
@@ -137,7 +138,9 @@ impl RaftLogReader<Config> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        let (mut entries, mut bytes, mut from) = (Vec::new(), 0, start);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut from = start;
         while from < end && bytes < APPEND_BYTES_MAX {
             let until = end.min(from + READ_STEP);
             for entry in self.read(from, until).map_err(StorageIOError::read_logs)? {

@@ -84,7 +84,8 @@ impl Lookout {
     /// # Errors
     /// Returns the reason if this process must stop.
     pub(super) async fn look(&self, own: Incarnation, scope: Scope) -> Result<Time, String> {
-        let (me, connected) = (self.transport.identity().node, self.transport.connected());
+        let me = self.transport.identity().node;
+        let connected = self.transport.connected();
         let mut peers = self.transport.peer_addresses();
         if peers.is_empty() {
             // The copy of a cluster of one disturbs no other node.
@@ -226,7 +227,8 @@ impl Lookout {
     async fn ask_for_own_address(&self, peers: &[(Arc<str>, Sighting)]) -> BTreeSet<Arc<str>> {
         let mut questions = JoinSet::new();
         for (address, _) in peers {
-            let (transport, address) = (Arc::clone(&self.transport), Arc::clone(address));
+            let transport = Arc::clone(&self.transport);
+            let address = Arc::clone(address);
             questions.spawn_on(
                 async move {
                     let limit = transport.allowing_for_distance(RESPONSE_TIMEOUT);

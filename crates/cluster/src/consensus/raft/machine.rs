@@ -88,8 +88,9 @@ impl RaftMachine {
         store: Arc<dyn MetaStore>,
     ) -> Result<Self, RaftDataError> {
         let snapshots = Arc::new(SnapshotStore { store, last: Mutex::default() });
-        let (worker, members) = (Worker::Inline, RaftMembership::default());
-        let mut machine = Self { shared, snapshots, worker, last: None, members };
+        let worker = Worker::Inline;
+        let mut machine =
+            Self { shared, snapshots, worker, last: None, members: RaftMembership::default() };
         if let Some(Snapshot { meta, snapshot }) = machine.snapshots.get()? {
             *machine.snapshots.last.lock() = meta.last_log_id;
             report_snapshot(&machine.shared, &meta);
@@ -141,12 +142,14 @@ impl RaftStateMachine<Config> for RaftMachine {
                 self.members = RaftMembership::new(self.last, members.clone());
             }
         }
-        let (shared, _state) = (Arc::clone(&self.shared), self.shared.lock_state().await);
+        let shared = Arc::clone(&self.shared);
+        let _state = self.shared.lock_state().await;
         self.worker.run(move || entries.iter().map(|it| apply_entry(&shared, it)).collect()).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let (shared, _state) = (Arc::clone(&self.shared), self.shared.lock_state().await);
+        let shared = Arc::clone(&self.shared);
+        let _state = self.shared.lock_state().await;
         let source = self.worker.run(move || Ok(shared.state())).await;
         Builder {
             shared: Arc::clone(&self.shared),
@@ -167,8 +170,10 @@ impl RaftStateMachine<Config> for RaftMachine {
         data: Box<Vec<u8>>,
     ) -> Result<(), StorageError> {
         (self.last, self.members) = (meta.last_log_id, meta.last_membership.clone());
-        let (shared, _state) = (Arc::clone(&self.shared), self.shared.lock_state().await);
-        let (snapshots, meta) = (Arc::clone(&self.snapshots), meta.clone());
+        let shared = Arc::clone(&self.shared);
+        let _state = self.shared.lock_state().await;
+        let snapshots = Arc::clone(&self.snapshots);
+        let meta = meta.clone();
         let install = move || {
             let store = || {
                 let is_newest = snapshots.put(&meta, Vec::clone(&data))?;
@@ -204,8 +209,10 @@ pub(super) struct Builder {
 
 impl RaftSnapshotBuilder<Config> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Config>, StorageError> {
-        let (shared, snapshots) = (Arc::clone(&self.shared), Arc::clone(&self.snapshots));
-        let (source, meta) = (self.source.take(), self.meta.clone());
+        let shared = Arc::clone(&self.shared);
+        let snapshots = Arc::clone(&self.snapshots);
+        let source = self.source.take();
+        let meta = self.meta.clone();
         let build = move || {
             let failed = |error| StorageIOError::write_snapshot(Some(meta.signature()), error);
             let source = source.unwrap_or(Err(ApplyError::Unattached));

@@ -178,7 +178,8 @@ impl Proposals {
                 next.extend(applied.next);
                 continue;
             }
-            let (this, machine) = (Arc::clone(self), Arc::downgrade(machine));
+            let this = Arc::clone(self);
+            let machine = Arc::downgrade(machine);
             let then = Box::new(move |_: ProposalResult| {
                 let machine = machine.upgrade();
                 this.finish(machine.as_ref(), TopologyOutcome { outcome, next }, now, done);

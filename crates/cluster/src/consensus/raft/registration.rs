@@ -141,12 +141,14 @@ impl RaftThread {
                 reason = self.shared.probation.run(leader) => return Err(OpenError::Cluster(reason)),
             }
         }
-        let (is_rolled_back, now) = (self.shared.probation.end(transport), (handler.clock)());
+        let is_rolled_back = self.shared.probation.end(transport);
+        let now = (handler.clock)();
         self.shared.skip_used_starts();
         if sole_voter {
             self.add_founder(leader, member, now).await?;
         }
-        let (node, store) = (NodeId(self.me), member.store);
+        let node = NodeId(self.me);
+        let store = member.store;
         let durable = (member.durable)();
         self.discard_repaired_replicas(leader, (store, durable), now).await?;
         if is_rolled_back {
@@ -237,7 +239,8 @@ impl RaftThread {
             return Ok(());
         }
         let name = Arc::clone(&member.transport.identity().name);
-        let (addresses, role) = (vec![Arc::clone(&member.address)], member.role);
+        let addresses = vec![Arc::clone(&member.address)];
+        let role = member.role;
         self.commit_command(leader, ClusterCommand::AddNode { name, addresses, role }, now).await?;
         let node = BasicNode { addr: member.address.to_string() };
         let change = ChangeMembers::SetNodes(BTreeMap::from([(self.me, node)]));
@@ -268,7 +271,8 @@ impl RaftThread {
         member: &MemberConfig,
         now: Timestamp,
     ) -> Result<(), OpenError> {
-        let (node, address) = (NodeId(self.me), Arc::clone(&member.address));
+        let node = NodeId(self.me);
+        let address = Arc::clone(&member.address);
         let name = Arc::clone(&member.transport.identity().name);
         let must_record = self.shared.with_metadata(|metadata| {
             let own = metadata.node(node);

@@ -261,7 +261,8 @@ impl Shared {
 
     /// Returns the id of this node's next batch, and the receiver of its results.
     pub(super) fn next_batch(&self) -> (BatchId, oneshot::Receiver<Vec<ApplyResult>>) {
-        let (node, start) = (self.me.0, self.me.1.load(Ordering::Relaxed));
+        let node = self.me.0;
+        let start = self.me.1.load(Ordering::Relaxed);
         let number = self.proposed.fetch_add(1, Ordering::Relaxed) + 1;
         let batch_id = BatchId { node, start, number };
         let (sender, receiver) = oneshot::channel();
@@ -271,7 +272,8 @@ impl Shared {
 
     /// Returns the id for a batch that is proposed only once and whose results are not awaited.
     pub(super) fn unnumbered_batch_id(&self) -> BatchId {
-        let (node, start) = (self.me.0, self.me.1.load(Ordering::Relaxed));
+        let node = self.me.0;
+        let start = self.me.1.load(Ordering::Relaxed);
         BatchId { node, start, number: 0 }
     }
 
@@ -416,7 +418,8 @@ impl Shared {
             applied.into_iter().map(|batch_id| (batch_id.node, batch_id)).collect();
         // If the snapshot covers this node's pending batch, that batch is never applied here.
         // Dropping the waiter reports its outcome as unknown.
-        let (me, applied) = (self.me.0, self.applied.lock());
+        let me = self.me.0;
+        let applied = self.applied.lock();
         let upto = applied.get(&me).map_or((0, 0), |last| (last.start, last.number));
         drop(applied);
         self.waiter.lock().take_if(|(batch_id, _)| (batch_id.start, batch_id.number) <= upto);
@@ -436,7 +439,8 @@ impl Shared {
         if let Target::Replaying(state) = &*self.target.lock() {
             return Some(read(&state.metadata));
         }
-        let (mut read, mut result) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         self.machine()?.with_metadata(&mut |metadata| {
             result = read.take().map(|read| read(metadata));
         });

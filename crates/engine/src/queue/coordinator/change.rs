@@ -49,7 +49,8 @@ impl Queue {
         let ttl = if self.log.can_retime() { ttl } else { None };
         let conflict = |spec: &ConsumerSpec| {
             let kind = self.conflict_of(spec, new)?;
-            let (tag, user) = (spec.tag.clone(), spec.user.clone());
+            let tag = spec.tag.clone();
+            let user = spec.user.clone();
             Some(ConsumerConflict { tag, user, channel: spec.channel, kind })
         };
         let n_excess = n_excess_under(&self.log, &limits, Amount::default(), now);

@@ -172,15 +172,16 @@ impl Queue {
         let Some(grant) = consumer.grant().filter(|grant| grant.flow().number > 0) else {
             return false;
         };
-        let (channel, was_active) = (consumer.spec.channel, grant.was_active);
+        let channel = consumer.spec.channel;
+        let was_active = grant.was_active;
         let available = self.is_report_due(consumer, grant).then(|| match &self.delivery {
             Work(work) => work.n_available(&self.log, id),
             Stream(_) => consumer.reader.n_ahead(&self.log.messages),
         });
         let is_probing = available.is_none() && grant.flow().probe != Probe::None;
         // While deliveries are held, the first consumer to resume only stands in for another.
-        let (is_single, is_decided) =
-            (self.log.settings.single_active_consumer, self.log.replica.is_serving());
+        let is_single = self.log.settings.single_active_consumer;
+        let is_decided = self.log.replica.is_serving();
         let active = self.delivery.consumers().and_then(Consumers::active);
         let is_active = (is_single && is_decided).then_some(active == Some(id));
         let consumer = self.delivery.consumers_mut().and_then(|all| all.find_mut(id));

@@ -234,7 +234,8 @@ impl Queue {
     ) -> Option<Restored> {
         let range =
             positions(self.log.live_chunk(id).filter(|chunk| !chunk.is_resident)?.positions);
-        let (priority, first) = (id.first.level(), id.first.index());
+        let priority = id.first.level();
+        let first = id.first.index();
         let at = self.log.messages.index_of(priority)?;
         let slot = self.log.messages[at].slot(first)?;
         let Assembled { data, absent } = slot.assemble(priority, excerpts, self.log.format);

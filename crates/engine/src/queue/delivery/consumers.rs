@@ -165,7 +165,8 @@ impl Consumers {
 
     /// Adds a consumer, and puts it in turn if it is eligible.
     pub(in crate::queue) fn add(&mut self, spec: ConsumerSpec, reader: Reader) {
-        let (id, exclusive) = (spec.id, spec.exclusive);
+        let id = spec.id;
+        let exclusive = spec.exclusive;
         let mut consumer = Consumer::new(spec, self.joined, reader);
         consumer.turn = self.n_turns;
         self.joined += 1;
@@ -312,7 +313,8 @@ impl Consumers {
         if consumer.unacked > 0 || consumer.has_assigned() {
             return;
         }
-        let (id, channel) = (consumer.spec.id, consumer.spec.channel);
+        let id = consumer.spec.id;
+        let channel = consumer.spec.channel;
         self.entries[key as usize] = None;
         self.by_channel.remove(&(channel, key));
         self.free.push(key);
@@ -385,7 +387,9 @@ impl Consumers {
     pub(in crate::queue) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
-        let (priority, previous, next) = (consumer.spec.priority, consumer.previous, consumer.next);
+        let priority = consumer.spec.priority;
+        let previous = consumer.previous;
+        let next = consumer.next;
         let at = self.rings.partition_point(|ring| ring.priority > priority);
         if next == key {
             self.rings.remove(at);
@@ -443,7 +447,8 @@ impl Consumers {
             return;
         };
         self.n_turns += 1;
-        let (last_turn, had) = (consumer.turn, consumer.assigned_n);
+        let last_turn = consumer.turn;
+        let had = consumer.assigned_n;
         consumer.turn = self.n_turns;
         let leaves_ring = consumer.room() == 0 || serve(consumer);
         if consumer.assigned_n == had {

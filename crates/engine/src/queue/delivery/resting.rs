@@ -54,7 +54,8 @@ pub(in crate::queue) fn rest(
         consumers.make_way(key);
         return true;
     }
-    let (id, may_rest) = (Some(late.spec.id), ms > 0 && !settings.single_active_consumer);
+    let id = Some(late.spec.id);
+    let may_rest = ms > 0 && !settings.single_active_consumer;
     consumers.rests.remove(&key);
     if may_rest && !is_any_served(consumers, id) {
         end_rests(consumers, Timestamp(u64::MAX));

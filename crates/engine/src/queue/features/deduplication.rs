@@ -84,8 +84,16 @@ struct Repeating {
 
 impl DeduplicationWindow {
     pub(in crate::queue) fn new(window: Deduplication, key_source: KeySource) -> Self {
-        let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
-        Self { window, key_source, keys, order, last, complete_from, repeating, unremembered }
+        Self {
+            window,
+            key_source,
+            keys: KeyIndex::default(),
+            order: BTreeMap::new(),
+            last: OpIndex::default(),
+            complete_from: OpIndex::default(),
+            repeating: None,
+            unremembered: None,
+        }
     }
 
     pub(in crate::queue) fn key_source(&self) -> KeySource {
@@ -192,7 +200,8 @@ impl DeduplicationWindow {
             return;
         }
         while let Some((at, (key, _))) = self.order.range(range.first..range.end()).next() {
-            let (at, key) = (*at, *key);
+            let at = *at;
+            let key = *key;
             self.order.remove(&at);
             self.keys.remove(&key);
         }

@@ -148,7 +148,8 @@ impl Log {
     /// memory.
     pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
         self.parked.timers().map(|(at, position)| {
-            let (level, index) = (self.messages.level(position.level()), position.index());
+            let level = self.messages.level(position.level());
+            let index = position.index();
             let piece = level.and_then(|level| level.piece(index..index + 1));
             (position, at, piece.map(|piece| piece.block.record(piece.first)))
         })

@@ -216,7 +216,8 @@ impl Log {
                     stream.segments.appended(first.index(), bytes, at, settings, self.format);
                     stream.references.note_published(&block);
                 }
-                let (format, shown) = (self.format, self.ops.visibility());
+                let format = self.format;
+                let shown = self.ops.visibility();
                 return (self.messages.append(first, block, at, index, format, shown), footprint);
             }
             QueueOp::Ack(ranges) => {

@@ -101,7 +101,8 @@ impl Checkpointer<'_> {
 
     /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
-        let (may_grow, format) = (self.may_grow, self.sources.format);
+        let may_grow = self.may_grow;
+        let format = self.sources.format;
         self.checkpoint_with(|level, number, chunks| {
             let priority = level.priority;
             level.flush(number, may_grow, format, |slot| wanted(priority, slot), chunks);
@@ -395,7 +396,8 @@ fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrup
 fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
     let mut before = 0u64;
     for _ in 0..reader.count(2)? {
-        let (gap, len) = (reader.varint()?, reader.varint()?);
+        let gap = reader.varint()?;
+        let len = reader.varint()?;
         let start = before.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= level.next);
         let (Some(start), Some(end), true) = (start, end, len > 0) else {
@@ -409,7 +411,8 @@ fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corr
 
 fn read_parked(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
     for _ in 0..reader.count(3)? {
-        let (start, len) = (reader.varint()?, reader.varint()?);
+        let start = reader.varint()?;
+        let len = reader.varint()?;
         let end = start.checked_add(len).filter(|end| *end <= level.next && len > 0);
         let end = end.ok_or_else(|| reader.corrupt("dead-letter range out of bounds"))?;
         level.dead.push((read_death(reader)?, start..end));
@@ -445,7 +448,8 @@ fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result
     let mut entry = Entry { first, bytes: reader.varint()?, live: Vec::new() };
     let mut at = first;
     for part in 0..reader.count(2)? {
-        let (gap, len) = (reader.varint()?, reader.varint()?);
+        let gap = reader.varint()?;
+        let len = reader.varint()?;
         let start = at.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= next);
         let (Some(start), Some(end)) = (start, end) else {

@@ -197,7 +197,8 @@ impl Disk {
 /// Returns the parts of a waiting range that are still outstanding, each with whether it is in
 /// memory.
 pub(in crate::queue) fn waiting_parts(level: &Level, range: SeqRange) -> Vec<(Range<u64>, bool)> {
-    let (mut outstanding, mut parts) = (Vec::new(), Vec::new());
+    let mut outstanding = Vec::new();
+    let mut parts = Vec::new();
     level.outstanding_parts(positions(range), &mut outstanding);
     outstanding.into_iter().for_each(|it| level.parts_by_presence(it, &mut parts));
     parts

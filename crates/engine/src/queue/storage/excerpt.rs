@@ -48,7 +48,8 @@ impl Excerpt {
     pub fn encode(&self, wanted: SeqRange) -> Option<Vec<u8>> {
         let held = |at| self.record_at(Seq::new(wanted.first.level(), at));
         let mut kept: Vec<Range<u32>> = Vec::new();
-        let (wanted_positions, start) = (positions(wanted), self.first.index());
+        let wanted_positions = positions(wanted);
+        let start = self.first.index();
         let end = wanted_positions.end.min(start + u64::from(self.block.len()));
         for record in (wanted_positions.start.max(start)..end).filter_map(held) {
             match kept.last_mut() {

@@ -83,7 +83,8 @@ pub(crate) fn op_of(keys: Box<[SeenKey]>) -> Option<QueueOp> {
 
 /// Returns the keys that stand for the reason of the message at `at`.
 pub(crate) fn keys_of(at: Seq, reason: &Reason) -> Vec<SeenKey> {
-    let (summary, description) = (reason.summary().as_bytes(), reason.description().as_bytes());
+    let summary = reason.summary().as_bytes();
+    let description = reason.description().as_bytes();
     // The limits of a reason keep its lengths and the number of keys within their types.
     let [low, high] = (description.len() as u16).to_le_bytes();
     let content = [&[summary.len() as u8, low, high][..], summary, description].concat();
@@ -116,7 +117,8 @@ fn reasons_in(keys: &[SeenKey]) -> impl Iterator<Item = (Seq, Reason)> {
 fn counts_of(stored: &StoredSegments) -> Vec<(u64, ReturnCounts)> {
     let saturated = |n| u32::try_from(n).unwrap_or(u32::MAX);
     let entry = |segment: &StoredSegment| {
-        let (all, failed) = (saturated(segment.bytes), saturated(segment.last_at.0.div_ceil(1000)));
+        let all = saturated(segment.bytes);
+        let failed = saturated(segment.last_at.0.div_ceil(1000));
         (segment.end.saturating_sub(1), ReturnCounts { all, failed })
     };
     let mut counts: Vec<_> = stored.segments.iter().map(entry).collect();
@@ -131,7 +133,8 @@ fn counts_of(stored: &StoredSegments) -> Vec<(u64, ReturnCounts)> {
 pub(crate) fn segments_in(counts: impl Iterator<Item = (u64, ReturnCounts)>) -> StoredSegments {
     let mut stored = StoredSegments::default();
     for (last, ReturnCounts { all: bytes, failed: seconds }) in counts {
-        let (end, last_at) = (last + 1, Timestamp(u64::from(seconds) * 1000));
+        let end = last + 1;
+        let last_at = Timestamp(u64::from(seconds) * 1000);
         match bytes {
             0 => stored.last_batch = end,
             _ => stored.segments.push(StoredSegment { end, bytes: bytes.into(), last_at }),

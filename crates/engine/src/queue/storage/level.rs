@@ -143,7 +143,8 @@ impl Level {
         op: u64,
         format: QueueFormat,
     ) -> Option<Arc<Block>> {
-        let (n, first) = (block.len(), self.next);
+        let n = block.len();
+        let first = self.next;
         self.any_expires |= block.any_expires();
         self.next += u64::from(n);
         self.last_arrival = at;
@@ -263,7 +264,8 @@ impl Level {
 
     /// Returns the first ready part of `range`.
     pub(in crate::queue) fn first_ready(&self, range: Range<u64>) -> Option<Range<u64>> {
-        let (mut at, behind) = (range.start, range.end.min(self.read));
+        let mut at = range.start;
+        let behind = range.end.min(self.read);
         while at < behind {
             let (stop, ready) = self.returned.leading_run(at..behind);
             if ready {
@@ -368,7 +370,8 @@ impl Level {
 
     /// Returns the parts of `all` that are outstanding and neither parked nor held.
     pub(in crate::queue) fn unacked_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
-        let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
+        let mut parts = Vec::new();
+        let mut taken = RangeSet::new();
         self.outstanding_parts(all.clone(), &mut parts);
         if !self.has_parked(&all) {
             return parts;
@@ -467,7 +470,8 @@ impl Level {
     }
 
     fn mark_done(&mut self, range: &Range<u64>) -> (Amount, DiskFootprint) {
-        let (mut amount, mut footprint) = (Amount::default(), DiskFootprint::None);
+        let mut amount = Amount::default();
+        let mut footprint = DiskFootprint::None;
         let Some(mut at) = self.slot_index(range.start).or_else(|| self.slots.front().map(|_| 0))
         else {
             return (amount, footprint);

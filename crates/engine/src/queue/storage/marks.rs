@@ -237,7 +237,8 @@ impl Marks {
     /// Returns the failed deliveries of a position in this queue. A legacy checkpoint does not
     /// tell them from inherited ones, and then its returns here are the bound.
     pub(in crate::queue) fn own_failures(&self, at: u64) -> u32 {
-        let (returns, inherited) = (self.returns(at), self.inherited.get(&at).copied());
+        let returns = self.returns(at);
+        let inherited = self.inherited.get(&at).copied();
         returns.failed.saturating_sub(inherited.unwrap_or(0)).min(returns.all)
     }
 

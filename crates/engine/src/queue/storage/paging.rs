@@ -116,7 +116,8 @@ impl Pager<'_> {
         budget: &mut u64,
     ) -> Option<Checkpoint> {
         let mut rewritten = BTreeMap::new();
-        let (pinned, cost) = (self.pinned(), self.checkpointer.cost());
+        let pinned = self.pinned();
+        let cost = self.checkpointer.cost();
         let is_resident = |slot: &Slot| slot.block.is_some();
         for (at, first) in sparse::due_chunks(self.checkpointer.messages, cost, budget, is_resident)
         {
@@ -181,7 +182,8 @@ impl Pager<'_> {
         may_flush: bool,
     ) -> Vec<(usize, u64)> {
         let near = self.near_head(ahead);
-        let (mut all, mut found) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut found = 0;
         let slots = self.checkpointer.messages.iter().enumerate().rev();
         let slots =
             slots.flat_map(|(at, level)| level.warm_slots().rev().map(move |slot| (at, slot)));

@@ -76,8 +76,13 @@ struct RecoveredLevel {
 
 impl RecoveredLevel {
     fn new(priority: u8) -> Self {
-        let (covered, entries, gone) = Default::default();
-        Self { level: Level::new(priority), covered, next: 0, entries, gone }
+        Self {
+            level: Level::new(priority),
+            covered: RangeSet::default(),
+            next: 0,
+            entries: Vec::new(),
+            gone: Vec::new(),
+        }
     }
 }
 
@@ -163,7 +168,8 @@ impl Recovery {
     pub fn add_chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
         let Self { has_checkpoint, keeps_transient, .. } = *self;
         let recovered = self.level(id.first.level());
-        let (first, end) = (id.first.index(), meta.end);
+        let first = id.first.index();
+        let end = meta.end;
         let entry = recovered.entries.binary_search_by_key(&first, |entry| entry.first).ok();
         let entry = entry.map(|at| &recovered.entries[at]);
         let is_durable =
@@ -309,7 +315,8 @@ impl Recovery {
             self.references.note_published(block);
         }
         self.batches.extend(Batch::of(first, at, block));
-        let (format, recovered) = (self.format, self.level(first.level()));
+        let format = self.format;
+        let recovered = self.level(first.level());
         let all = first.index()..first.index() + u64::from(block.len());
         recovered.next = recovered.next.max(all.end);
         let mut start = all.start;
@@ -364,7 +371,8 @@ fn part_of(block: &Arc<Block>, all: &Range<u64>, part: Range<u64>) -> Arc<Block>
 /// Builds the slot for a chunk. Returns `None` if no message in it is live or its descriptor is
 /// invalid.
 fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Slot> {
-    let (first, end) = (id.first.index(), meta.end);
+    let first = id.first.index();
+    let end = meta.end;
     let n = u32::try_from(end.checked_sub(first)?).ok().filter(|n| *n > 0)?;
     if end >> Seq::INDEX_BITS != 0 {
         return None;

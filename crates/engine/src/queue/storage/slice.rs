@@ -144,7 +144,9 @@ fn first_slice(listing: Listing<'_>, mut range: Range<u64>, from_stream: bool) -
 }
 
 fn runs_of(listing: Listing<'_>, range: Range<u64>) -> Vec<Run> {
-    let (level, mut live, mut runs) = (listing.level, Vec::new(), Vec::new());
+    let level = listing.level;
+    let mut live = Vec::new();
+    let mut runs = Vec::new();
     level.live_parts(range, &mut live);
     for mut part in live {
         while let Some((listed, delayed_until)) = listing.first(part.clone()) {

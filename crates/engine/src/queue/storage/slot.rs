@@ -225,7 +225,8 @@ impl Slot {
         let mut amount = Amount::default();
         self.cover(records.end);
         for record in records {
-            let (word, bit) = (record as usize / 64, 1 << (record % 64));
+            let word = record as usize / 64;
+            let bit = 1 << (record % 64);
             if self.done[word] & bit == 0 {
                 self.done[word] |= bit;
                 amount += Amount { n: 1, bytes: self.body_bytes(record..record + 1) };

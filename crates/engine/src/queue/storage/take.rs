@@ -30,7 +30,9 @@ pub(in crate::queue) fn leading(
 ) -> (Delivery, Amount) {
     piece.n = piece.n.min(budget.records);
     piece.n = piece.block.fill(piece.records(), u64::from(budget.bytes));
-    let (mut redelivered, mut returns, mut headers) = (false, ReturnCounts::default(), None);
+    let mut redelivered = false;
+    let mut returns = ReturnCounts::default();
+    let mut headers = None;
     if let Some(marks) = &level.marks {
         let mut end;
         (end, redelivered) = marks.redelivered(piece.positions());

@@ -59,8 +59,10 @@ pub(crate) const INSIDE_CLASS: [Replacement; 14] = [
 
 /// Returns the translation of `source`, which is `source` itself if it has none of the escapes.
 pub(crate) fn encode(source: &str) -> Cow<'_, str> {
-    let (mut offsets, mut body) = (String::new(), String::new());
-    let (mut rest, mut in_class) = (source, false);
+    let mut offsets = String::new();
+    let mut body = String::new();
+    let mut rest = source;
+    let mut in_class = false;
     while !rest.is_empty() {
         let table: &[Replacement] = if in_class { &INSIDE_CLASS } else { &OUTSIDE_CLASS };
         let listed = table.iter().find(|(escape, _)| rest.starts_with(escape));

@@ -22,7 +22,8 @@ const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
 /// Respells the valid forms that the library no longer parses: `\0`, which matches nothing, and a
 /// repeated `\G` or `\K`.
 pub(super) fn respell(regex: &str) -> Cow<'_, str> {
-    let (mut out, mut copied) = (String::new(), 0);
+    let mut out = String::new();
+    let mut copied = 0;
     for (at, is_in_class) in positions(regex) {
         let rest = &regex[at..];
         let (len, spelling) = match rest.as_bytes() {
@@ -57,7 +58,8 @@ pub(super) fn allows(regex: &str, tree: &Expr) -> bool {
 /// Returns the offset of every character that is not escaped or in a comment, and whether it is in
 /// a class.
 fn positions(regex: &str) -> impl Iterator<Item = (usize, bool)> {
-    let (mut at, mut is_in_class) = (0, false);
+    let mut at = 0;
+    let mut is_in_class = false;
     std::iter::from_fn(move || {
         let position = (at < regex.len()).then_some((at, is_in_class))?;
         at += super::ascii::token_len(&regex[at..], &mut is_in_class);

@@ -10,7 +10,8 @@ pub(super) fn diagnose(source: &str) -> Option<SyntaxError> {
 }
 
 fn scan(bytes: &[u8]) -> Result<(), SyntaxError> {
-    let (mut at, mut open) = (0, 0);
+    let mut at = 0;
+    let mut open = 0;
     // Whether a quantifier may follow.
     let mut repeatable = false;
     while let Some(byte) = bytes.get(at) {

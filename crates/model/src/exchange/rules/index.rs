@@ -130,7 +130,8 @@ impl RuleIndex {
         let mut context =
             || Context { now_ms, random: u128::from(random()) << 64 | u128::from(random()) };
 
-        let (mut matched, mut undecided) = (Matched::default(), BTreeMap::new());
+        let mut matched = Matched::default();
+        let mut undecided = BTreeMap::new();
         for number in self.candidates.of(message) {
             let Some(entry) = self.evaluated.get(number) else { unreachable!("it is filed") };
             let is_match = match &entry.rule.test {

@@ -91,7 +91,8 @@ fn decode(stored: &str) -> Cow<'_, str> {
 
 fn restore(stored: &str) -> Option<String> {
     let (offsets, body) = stored.strip_prefix(COMMENT_START)?.split_once(')')?;
-    let (mut source, mut copied) = (String::new(), 0);
+    let mut source = String::new();
+    let mut copied = 0;
     for offset in offsets.split_whitespace() {
         let offset: usize = offset.parse().ok()?;
         source.push_str(body.get(copied..offset)?);

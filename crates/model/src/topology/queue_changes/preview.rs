@@ -75,7 +75,8 @@ impl Topology {
     }
 
     fn change_notes(&self, before: &QueueMeta, after: &QueueMeta) -> Vec<String> {
-        let (old, new) = (&before.settings, &after.settings);
+        let old = &before.settings;
+        let new = &after.settings;
         let mut notes = Vec::new();
         let exchange = new.dead_letter.as_ref().map(|target| &*target.exchange);
         if let Some((vhost, exchange)) = self.vhost(&after.vhost).zip(exchange) {

@@ -57,13 +57,15 @@ impl<'a> HeaderComparer<'a> {
     /// Explains why the message does not meet one criterion.
     fn explain(&self, name: &str, wanted: &Value) -> Comparison {
         let Some(found) = self.table.get(name) else { return self.explain_absence(name) };
-        let (found_text, wanted_text) = (plain(found), plain(wanted));
+        let found_text = plain(found);
+        let wanted_text = plain(wanted);
         let cause = match found_text.as_ref().zip(wanted_text.as_ref()) {
             Some((found, wanted)) if found == wanted => MissCause::HeaderType,
             Some((found, wanted)) if found.eq_ignore_ascii_case(wanted) => MissCause::Case,
             _ => MissCause::HeaderValue,
         };
-        let (found, wanted) = (describe(found, found_text), describe(wanted, wanted_text));
+        let found = describe(found, found_text);
+        let wanted = describe(wanted, wanted_text);
         cause.near_miss(format!("The header '{name}' is {found}, and the binding needs {wanted}."))
     }
 

@@ -35,7 +35,8 @@ pub(super) fn compare_exact(binding: &[u8], key: &[u8]) -> Comparison {
 
 /// Compares as a topic exchange does.
 pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Comparison {
-    let (pattern, found) = (words(binding), words(key));
+    let pattern = words(binding);
+    let found = words(key);
     let all_dotted = |text: &[u8]| Vec::from_iter(text.iter().map(dotted));
     let widened = || Vec::from_iter(pattern.iter().map(|it| if *it == STAR { HASH } else { it }));
     if matches(&pattern, &found, equal) {
@@ -51,7 +52,8 @@ pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Comparison {
     } else if let Some((wanted, given)) = misspelt_word(&pattern, &found) {
         typo(wanted, given)
     } else if differs_in_length(&pattern, &found) {
-        let (n_found, n_wanted) = (found.len(), pattern.iter().filter(|it| **it != HASH).count());
+        let n_found = found.len();
+        let n_wanted = pattern.iter().filter(|it| **it != HASH).count();
         let at_least = if n_wanted < pattern.len() { "at least " } else { "" };
         MissCause::WordCount.near_miss(format!(
             "The number of words is {n_found} in the key, and {at_least}{n_wanted} in the binding."
@@ -64,9 +66,11 @@ pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Comparison {
 /// Whether two texts differ by one letter, a swap, or two adjacent letters of a long text.
 pub(super) fn is_typo(one: &[u8], other: &[u8]) -> bool {
     let n_equal = one.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let (a, b) = (&one[n_equal..], &other[n_equal..]);
+    let a = &one[n_equal..];
+    let b = &other[n_equal..];
     let n_equal = a.iter().rev().zip(b.iter().rev()).take_while(|(a, b)| a == b).count();
-    let (a, b) = (&a[..a.len() - n_equal], &b[..b.len() - n_equal]);
+    let a = &a[..a.len() - n_equal];
+    let b = &b[..b.len() - n_equal];
     let n_bytes = one.len().max(other.len());
     match a.len().max(b.len()) {
         1 => n_bytes >= TYPO_BYTES_MIN,
@@ -100,7 +104,8 @@ fn differs_in_length(pattern: &[&[u8]], key: &[&[u8]]) -> bool {
 
 /// Matches a key against a topic pattern, in at most as many steps as the product of their lengths.
 fn matches(pattern: &[&[u8]], key: &[&[u8]], is_same: impl Fn(&[u8], &[u8]) -> bool) -> bool {
-    let (mut in_pattern, mut in_key) = (0, 0);
+    let mut in_pattern = 0;
+    let mut in_key = 0;
     // The positions after the latest `#` and after the words that it has taken so far.
     let mut resume = None;
     while let Some(word) = key.get(in_key) {
@@ -147,6 +152,7 @@ fn separator() -> Comparison {
 }
 
 fn typo(wanted: &[u8], given: &[u8]) -> Comparison {
-    let (wanted, given) = (String::from_utf8_lossy(wanted), String::from_utf8_lossy(given));
+    let wanted = String::from_utf8_lossy(wanted);
+    let given = String::from_utf8_lossy(given);
     MissCause::Typo.near_miss(format!("The message has '{given}' instead of '{wanted}'."))
 }

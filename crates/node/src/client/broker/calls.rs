@@ -238,8 +238,10 @@ impl NodeBroker<'_, '_> {
     /// Declares a queue. The counts of an existing queue come from its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
         self.note_former_arguments(&declare);
-        let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
-        let (declare, now) = (Arc::new(declare), self.turn.now);
+        let command = Command::DeclareQueue(declare.clone());
+        let handle = Arc::clone(self.handle);
+        let declare = Arc::new(declare);
+        let now = self.turn.now;
         let waiting = Arc::clone(&declare);
         let answer = self.services.commands.propose_for_client(
             self.handle,
@@ -265,7 +267,8 @@ impl NodeBroker<'_, '_> {
     fn note_former_arguments(&self, declare: &QueueDeclare) {
         let topology = self.services.state.topology().read();
         let Some((queue, former)) = topology.former_match(declare) else { return };
-        let (queue, replaced_at) = (queue.id, former.replaced_at);
+        let queue = queue.id;
+        let replaced_at = former.replaced_at;
         drop(topology);
         let details = self.handle.details();
         let connection = details.as_ref().map(|details| &details.connection);
@@ -298,7 +301,8 @@ impl NodeBroker<'_, '_> {
                 // rabbitmq: a queue can be deleted while its node is down
                 Some(_) => Counts::default(),
                 None => {
-                    let (conditions, now) = ((if_unused, if_empty), self.turn.now);
+                    let conditions = (if_unused, if_empty);
+                    let now = self.turn.now;
                     self.services.commands.delete_remote(
                         self.handle,
                         channel,
@@ -356,7 +360,9 @@ impl NodeBroker<'_, '_> {
     }
 
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
-        let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
+        let now = self.turn.now;
+        let channel = spec.channel;
+        let consumer = spec.id;
         let event = self.services.events.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
         let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
         if let (Some((meta, spec)), Some(Ok(()))) = (event, &taken) {
@@ -429,7 +435,8 @@ impl NodeBroker<'_, '_> {
             }
             Retry::Cancel(consumer) => {
                 let _guard = self.services.proxies.lock_consumers();
-                let (queue, id) = (consumer.queue, consumer.spec.id);
+                let queue = consumer.queue;
+                let id = consumer.spec.id;
                 let last = match self.services.proxies.consumer(queue, id) {
                     _ if consumer.is_cancelled() => Vec::new(),
                     // Leadership may have come and gone meanwhile, which replaces `consumer`.
@@ -456,7 +463,8 @@ impl NodeBroker<'_, '_> {
         asked_at: Option<OpIndex>,
     ) -> Option<Answer> {
         let now = self.turn.now;
-        let (services, handle) = (self.services, self.handle);
+        let services = self.services;
+        let handle = self.handle;
         let is_served_here = services.peers.leads(cell.id) && services.peers.has_majority(cell.id);
         if !is_served_here && !cell.journal.is_deleted() {
             return match services.origin.requests().no_leader_error(cell.id) {

@@ -81,7 +81,8 @@ fn command_line(vhost: &str, queue: &str, patch: &ArgumentPatch) -> Option<Strin
             None => format!("--unset {}", shell_word(name)),
         });
     }
-    let (options, word) = (options.join(" "), shell_word(queue));
+    let options = options.join(" ");
+    let word = shell_word(queue);
     let command = match queue.starts_with('-') {
         true => format!("leveret queue change {options} -- {word}"),
         false => format!("leveret queue change {word} {options}"),

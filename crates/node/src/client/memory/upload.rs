@@ -142,7 +142,8 @@ impl Upload {
         budget: &MemoryBudget,
         reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
-        let (now, max) = (reader.now, budget.limits().overdraft);
+        let now = reader.now;
+        let max = budget.limits().overdraft;
         if self.largest > max {
             return Err(MemoryError::MessageTooLarge { size: self.largest, max });
         }

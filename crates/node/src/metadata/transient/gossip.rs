@@ -178,7 +178,8 @@ impl TransientSync {
         if summary.opens_link {
             state.transfers.resume_with(&self.peers, &state.registry, peer.0);
         }
-        let (me, since) = (state.registry.me(), state.gossip.since);
+        let me = state.registry.me();
+        let since = state.gossip.since;
         let progress = state.peer(peer.1);
         for (origin, batch) in &summary.seen {
             let offered = progress.offered.entry(*origin).or_default();
@@ -397,7 +398,8 @@ impl TransientSync {
         let registry = &state.registry;
         let is_served = registry.members().contains(&Member { node, incarnation, is_live: true })
             && !registry.is_rechecking(incarnation);
-        let (position, awaits) = (registry.position(), is_served.then_some(incarnation));
+        let position = registry.position();
+        let awaits = is_served.then_some(incarnation);
         if self.peers.feature_level() >= FeatureLevel::V2 {
             let summary = Summary { seen: registry.seen().clone(), position, awaits, opens_link };
             self.peers.send_transfer(node, TransferBody::Summary(summary));

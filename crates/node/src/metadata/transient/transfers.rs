@@ -153,7 +153,8 @@ impl Transfers {
     fn request_page(&mut self, peers: &Peers, registry: &Registry) {
         let &Download { source, transfer, after, .. } = self.download.as_ref().expect("a download");
         self.last_request += 1;
-        let (request, seen) = (self.last_request, registry.seen().clone());
+        let request = self.last_request;
+        let seen = registry.seen().clone();
         let fetch = Fetch { transfer, request, after, seen };
         peers.send_transfer(source.node, TransferBody::Fetch(fetch));
     }

@@ -102,7 +102,8 @@ impl ConsumerHandler {
         ms: u64,
         turn: &mut Turn<'_>,
     ) {
-        let (now, is_own) = (turn.now, node_of_id(consumer.0) == from);
+        let now = turn.now;
+        let is_own = node_of_id(consumer.0) == from;
         if is_own && let Some(cell) = self.state.queues().get(queue) {
             self.executor
                 .with_queue(&cell, turn, |queue, fx| queue.rest_consumer(consumer, ms, now, fx));
@@ -127,7 +128,9 @@ impl ConsumerHandler {
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
         };
-        let (id, now, consumers) = (spec.id, turn.now, self.remote.consumers());
+        let id = spec.id;
+        let now = turn.now;
+        let consumers = self.remote.consumers();
         // The frame may have overtaken the thread that applies the election.
         self.roll_call.start_roll_call_if_elected(queue, now);
         self.roll_call.hold_for_roster(&cell, from, turn);
@@ -258,7 +261,8 @@ impl ConsumerHandler {
                 GetState::Answered(None) => return None,
                 GetState::Answered(Some(first)) => {
                     // The roster that follows cannot list the message yet, and must not release it.
-                    let (consumers, sent) = (self.remote.consumers(), SeqRange { first, n: 1 });
+                    let consumers = self.remote.consumers();
+                    let sent = SeqRange { first, n: 1 };
                     if consumers.forget_suspended_get(from, cell.id, sent) {
                         consumers.note_get(from, cell.id, sent);
                     }

@@ -67,7 +67,9 @@ impl DeliverySender {
     pub(crate) fn serve_consumer(&self, consumer: ConsumerId, turn: &mut Turn<'_>) {
         let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let node = node_of_id(consumer.0);
-        let (now, mut taken, mut more) = (turn.now, Vec::new(), true);
+        let now = turn.now;
+        let mut taken = Vec::new();
+        let mut more = true;
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
@@ -111,7 +113,8 @@ impl DeliverySender {
     ) {
         for delivery in taken {
             if self.note_sending(queue, delivery, now, fx) {
-                let (queue, consumer) = (queue.id(), delivery.consumer);
+                let queue = queue.id();
+                let consumer = delivery.consumer;
                 let messages = encode_delivery(delivery);
                 self.peers.send_event(node, ProxyEvent::Deliver { queue, consumer, messages });
             }

@@ -372,7 +372,9 @@ impl RollCallDriver {
     }
 
     fn review_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
-        let (id, epoch, now) = (cell.id, self.peers.epoch_of(cell.id), turn.now);
+        let id = cell.id;
+        let epoch = self.peers.epoch_of(cell.id);
+        let now = turn.now;
         let peers_answer = self.peers.uses_rosters();
         let fenced_ms = if self.allows_takeover(id) { TAKEOVER_MS } else { FENCED_MS };
         self.executor.with_queue(cell, turn, |queue, fx| {

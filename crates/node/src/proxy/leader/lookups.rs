@@ -60,7 +60,8 @@ impl LookupHandler {
         awaits: Option<(Epoch, OpIndex)>,
         turn: &mut Turn<'_>,
     ) -> (Epoch, Progress) {
-        let (peers, now) = (self.state.peers(), turn.now);
+        let peers = self.state.peers();
+        let now = turn.now;
         let is_served = peers.leads(queue) && peers.has_majority(queue);
         let cell = match self.state.queues().get(queue) {
             Some(cell) if is_served => cell,

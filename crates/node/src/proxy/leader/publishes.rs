@@ -216,7 +216,8 @@ fn publish_numbered(
 /// queue reorders records, and no queue reports which ones it has dropped as duplicates.
 /// A stream's records with sequences are kept apart from those without.
 fn contiguous_len(queue: &Queue, block: &Block, at: u32) -> u32 {
-    let (settings, (low, high)) = (queue.settings(), block.priorities());
+    let settings = queue.settings();
+    let (low, high) = block.priorities();
     if settings.deduplication.is_some() || block.may_have_send_ids() {
         1
     } else if queue.is_stream() {
@@ -246,9 +247,11 @@ fn publish_run(
     fx: &mut Effects,
 ) {
     let channel = producer_channel(producer);
-    let (is_sequenced, n) = (has_sequence(&block, 0), block.len());
+    let is_sequenced = has_sequence(&block, 0);
+    let n = block.len();
     let incoming = numbered_batch((producer, first), block);
-    let (ops, settled) = (queue.log().emitted_ops().len(), fx.settled.len());
+    let ops = queue.log().emitted_ops().len();
+    let settled = fx.settled.len();
     queue.publish_as(incoming, attempt_of(producer), now, fx);
     let has_all =
         |it: &EmittedOp| matches!(&it.op, QueueOp::Publish { block, .. } if block.len() == n);

@@ -249,7 +249,8 @@ impl RollCalls {
         call.missing.retain(|node, missing| {
             let peer = self.peers.get(node);
             let (state, since) = peer.map_or((PeerState::Stopped, now), |it| (it.state, it.since));
-            let (waited, lasted) = (now.since(missing.since), now.since(since));
+            let waited = now.since(missing.since);
+            let lasted = now.since(since);
             let is_over = match state {
                 PeerState::Connected if !peers_answer => waited.min(lasted) >= NO_ROSTER_MS,
                 PeerState::Connected | PeerState::Disconnected => waited >= UNREACHABLE_MS,

@@ -72,7 +72,8 @@ impl ProducerSweep {
     }
 
     fn check(&self, queue: QueueId, producer: ProducerId, turn: &mut Turn<'_>) {
-        let (peers, origin) = (self.state.peers(), node_of_id(producer.channel));
+        let peers = self.state.peers();
+        let origin = node_of_id(producer.channel);
         let has_restarted = peers.with_metadata(|metadata| match metadata.node(origin) {
             Some(node) => node.incarnation > producer.incarnation,
             None => metadata.is_forgotten(origin),

@@ -23,8 +23,12 @@ pub(crate) struct WaitingOrigins {
 
 impl WaitingOrigins {
     pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        let (nodes, postponed, gaps) = Default::default();
-        Arc::new(Self { peers: Arc::clone(state.peers()), nodes, postponed, gaps })
+        Arc::new(Self {
+            peers: Arc::clone(state.peers()),
+            nodes: Mutex::default(),
+            postponed: Mutex::default(),
+            gaps: Mutex::default(),
+        })
     }
 
     /// Notifies the waiting origins of a queue, if this node leads it.

@@ -86,7 +86,8 @@ impl ProxyConsumers {
         out: &mut Vec<Delivery>,
     ) -> bool {
         let taken = consumer.take(budget, out);
-        let (queue, id) = (consumer.queue, consumer.spec.id);
+        let queue = consumer.queue;
+        let id = consumer.spec.id;
         if let Some(leader) = taken.leader {
             if let Some(range) = taken.ack {
                 if let Some(proxy) = self.proxies.get(queue) {
@@ -145,7 +146,8 @@ impl ProxyConsumers {
     /// Cancels a consumer at its leader, which requeues the deliveries that the client has not
     /// taken.
     pub(super) fn cancel_consumer(&self, consumer: &ProxyConsumer, hand_over: HandOver) {
-        let (queue, id) = (consumer.queue, consumer.spec.id);
+        let queue = consumer.queue;
+        let id = consumer.spec.id;
         let leader = consumer.attached_to();
         let (untaken, is_done) = consumer.cancel();
         if let Some(proxy) = self.proxies.get(queue) {
@@ -166,8 +168,14 @@ impl ProxyConsumers {
 
     /// Cancels a consumer at the leader that it is leaving, as release 0.1.0 does.
     pub(super) fn cancel_at_old_leader(&self, consumer: &ProxyConsumer) {
-        let (queue, untaken, hand_over) = (consumer.queue, Vec::new(), HandOver::AtOnce);
-        let cancel = ProxyRequest::Cancel { queue, consumer: consumer.spec.id, untaken, hand_over };
+        let queue = consumer.queue;
+        let hand_over = HandOver::AtOnce;
+        let cancel = ProxyRequest::Cancel {
+            queue,
+            consumer: consumer.spec.id,
+            untaken: Vec::new(),
+            hand_over,
+        };
         if let Some(leader) = consumer.attached_to() {
             self.peers.send_request(leader, cancel);
         }
@@ -192,7 +200,8 @@ impl ProxyConsumers {
             }
             // The consumer was cancelled while this delivery was in flight, or before its leader
             // learned of its election.
-            let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
+            let untaken = vec![range];
+            let hand_over = HandOver::AtOnce;
             return self.peers.send_request(
                 from,
                 ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
@@ -248,7 +257,8 @@ impl ProxyConsumers {
                 return queue.consume(spec, now, fx);
             }
         };
-        let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
+        let mut state = proxy.state.lock();
+        let was_active = consumer.was_active();
         // The client may have settled some of its messages since the leader changed.
         let held = match consumer.is_member() {
             // Other consumers of a stream may hold and settle the same offsets.
@@ -339,7 +349,8 @@ impl ProxyConsumers {
     pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.state.queues().get(queue) else { return };
         let _guard = self.proxies.lock_consumers();
-        let (mut flows, mut members) = (BTreeMap::new(), Vec::new());
+        let mut flows = BTreeMap::new();
+        let mut members = Vec::new();
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let unacked = queue.unreserved_ranges();
             let n_unacked: u64 = unacked.iter().map(|range| u64::from(range.n)).sum();
@@ -362,7 +373,8 @@ impl ProxyConsumers {
             .filter_map(|spec| {
                 let handle = self.state.connections().get(spec.channel.connection)?;
                 handle.note_proxied(queue);
-                let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
+                let named = (queue, Arc::clone(&name));
+                let was_active = active == Some(spec.id);
                 let flow = flows.get(&spec.id).copied();
                 Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active, flow)))
             })
@@ -393,7 +405,8 @@ impl ProxyConsumers {
             proxy.state.lock().drop_consumer(id);
         }
         // The event may have crossed a request that resumes the consumer.
-        let (untaken, hand_over) = (consumer.cancel().0, HandOver::AtOnce);
+        let untaken = consumer.cancel().0;
+        let hand_over = HandOver::AtOnce;
         self.peers
             .send_request(from, ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over });
         self.notify_cancelled(&consumer, turn);

@@ -100,7 +100,8 @@ impl OriginFailover {
         }
         let _guard = self.proxies.lock_consumers();
         let route = self.peers.route(proxy.id);
-        let (leads, mut cancelled) = (route.leads(), Vec::new());
+        let leads = route.leads();
+        let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
             let mut state = proxy.state.lock();
             let state = &mut *state;
@@ -214,7 +215,8 @@ impl OriginFailover {
             }
             match leader {
                 Leads::There(_) => {
-                    let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
+                    let channel = consumer.spec.channel;
+                    let handle = Arc::clone(&consumer.handle);
                     let kind = RequestKind::Consume { consumer, channel };
                     self.requests.send(PendingRequest { queue, handle, kind }, turn.now);
                 }

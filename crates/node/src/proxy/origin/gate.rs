@@ -75,8 +75,11 @@ impl Unread {
 
 impl DeliveryGate {
     pub(super) fn new(peers: &Arc<Peers>, memory: &Arc<MemoryBudget>) -> Arc<Self> {
-        let (peers, memory) = (Arc::clone(peers), Arc::clone(memory));
-        Arc::new(Self { peers, memory, unread: Mutex::default() })
+        Arc::new(Self {
+            peers: Arc::clone(peers),
+            memory: Arc::clone(memory),
+            unread: Mutex::default(),
+        })
     }
 
     /// Decodes the block of a delivery. Its large bodies count until they are dropped.

@@ -101,7 +101,8 @@ impl LockKeeper {
         turn: &mut Turn<'_>,
     ) -> LockResult {
         let result = found.unwrap_or_else(|| {
-            let (request, mut ended) = (&call.request, Vec::new());
+            let request = &call.request;
+            let mut ended = Vec::new();
             let duration_ms = lock_duration_ms(&self.state.topology().read(), request.queue);
             let result =
                 self.change(|detached| detached.serve(request, duration_ms, turn.now, &mut ended));

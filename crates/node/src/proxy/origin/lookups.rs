@@ -114,10 +114,16 @@ impl Lookups {
         locks: &Arc<LockKeeper>,
         publishes: &Arc<PublishForwarder>,
     ) -> Self {
-        let (armed, write_order, inner) = Default::default();
-        let (state, leader, locks) = (Arc::clone(state), Arc::clone(leader), Arc::clone(locks));
         let publishes = Arc::clone(publishes);
-        Self { state, leader, locks, publishes, armed, write_order, inner }
+        Self {
+            state: Arc::clone(state),
+            leader: Arc::clone(leader),
+            locks: Arc::clone(locks),
+            publishes,
+            armed: Armed::default(),
+            write_order: ReentrantMutex::default(),
+            inner: Mutex::default(),
+        }
     }
 
     /// Starts a lookup. It goes on even if its connection closes.
@@ -195,7 +201,7 @@ impl Lookups {
         };
         let fails_at = turn.now.plus(TIMEOUT_MS);
         let target = work.stream_call().and_then(|call| Target::of(queue, call));
-        let (first_step, awaits, pause_ms) = (step, None, 0);
+        let first_step = step;
         let open = Open {
             asker,
             queue,
@@ -205,8 +211,8 @@ impl Lookups {
             opened_at: turn.now,
             n_interruptions: self.state.n_interruptions(),
             step,
-            awaits,
-            pause_ms,
+            awaits: None,
+            pause_ms: 0,
             fails_at,
         };
         let checked = if is_over { Err(LookupError::TooManyOpen) } else { self.check(&open.work) };
@@ -257,8 +263,10 @@ impl Lookups {
     }
 
     fn answer_lock_call(&self, call: LockCallId, result: LockResult, now: Timestamp) {
-        let (peers, id) = (self.state.peers(), (call.incarnation, call.step));
-        let (epoch, progress) = (Epoch::default(), Progress::Answered(result));
+        let peers = self.state.peers();
+        let id = (call.incarnation, call.step);
+        let epoch = Epoch::default();
+        let progress = Progress::Answered(result);
         if call.node == peers.me() {
             self.receive(id, epoch, progress, now);
         } else {
@@ -270,7 +278,8 @@ impl Lookups {
     pub(crate) fn tick(&self, turn: &mut Turn<'_>) {
         self.armed.reset();
         let (due, next) = {
-            let (waiting, now) = (&mut self.inner.lock().waiting, turn.now);
+            let waiting = &mut self.inner.lock().waiting;
+            let now = turn.now;
             let due = Vec::from_iter(waiting.extract_if(.., |_, (at, _)| *at <= now));
             (due, waiting.values().map(|(at, _)| *at).min())
         };
@@ -358,8 +367,10 @@ impl Lookups {
     }
 
     fn ask_lock_keeper(&self, open: Open, request: LockRequest, turn: &mut Turn<'_>) {
-        let (peers, now) = (self.state.peers(), turn.now);
-        let (incarnation, step) = (self.incarnation(), open.step);
+        let peers = self.state.peers();
+        let now = turn.now;
+        let incarnation = self.incarnation();
+        let step = open.step;
         let LockId { connection, number } = request.lock;
         let node = node_of_id(connection.0);
         if node == peers.me() {
@@ -370,7 +381,8 @@ impl Lookups {
             self.finish(open, request.lost());
         } else if peers.is_reachable(node) {
             self.wait(open, now.plus(RESEND_MS));
-            let (id, queue) = ((incarnation, step), request.queue);
+            let id = (incarnation, step);
+            let queue = request.queue;
             let settlement = request.settlement.as_ref().map(locks::to_wire);
             peers.send_frame(node, ProxyNotice::Lock { id, queue, connection, number, settlement });
         } else {
@@ -379,8 +391,12 @@ impl Lookups {
     }
 
     fn ask_leader(&self, open: Open, lookup: Lookup, turn: &mut Turn<'_>) {
-        let (peers, now, Open { queue, awaits, step, .. }) = (self.state.peers(), turn.now, &open);
-        let (queue, awaits, id) = (*queue, *awaits, (self.incarnation(), *step));
+        let peers = self.state.peers();
+        let now = turn.now;
+        let Open { queue, awaits, step, .. } = &open;
+        let queue = *queue;
+        let awaits = *awaits;
+        let id = (self.incarnation(), *step);
         match peers.leader_of(queue) {
             Leads::Here => {
                 let (epoch, progress) = self.leader.lookups().step(queue, &lookup, awaits, turn);
@@ -483,7 +499,9 @@ impl Lookups {
         let Some(meta) = self.state.queue_meta(queue) else { return };
         let total = self.state.counters().add(Counter::StreamOffsetsRefused, 1);
         if total.is_power_of_two() {
-            let (vhost, stream, reason) = (&*meta.vhost, &*meta.name, error.to_string());
+            let vhost = &*meta.vhost;
+            let stream = &*meta.name;
+            let reason = error.to_string();
             let reference = &reference[..reference.floor_char_boundary(STREAM_REFERENCE_BYTES_MAX)];
             tracing::warn!(vhost, stream, reference, reason, total, "offset not stored");
         }

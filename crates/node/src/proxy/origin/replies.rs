@@ -33,7 +33,8 @@ impl ReplyForwarder {
     /// Returns the destination of a reply from `publisher`: a local channel of its vhost, or a
     /// reachable peer.
     pub(crate) fn target(&self, token: &str, publisher: &ConnectionHandle) -> Option<ReplyTarget> {
-        let (vhost, level) = (publisher.opened_vhost(), self.peers.feature_level());
+        let vhost = publisher.opened_vhost();
+        let level = self.peers.feature_level();
         self.state.replies().resolve(token, vhost, level).filter(|target| match *target {
             ReplyTarget::Channel(_) => true,
             ReplyTarget::Node(node) => {

@@ -110,7 +110,8 @@ impl Requester {
     /// held back while their message could not be delivered, and changes while this node may have
     /// been fenced.
     pub(super) fn send_open(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
-        let (route, has_majority) = (self.peers.route(queue), self.peers.has_majority(queue));
+        let route = self.peers.route(queue);
+        let has_majority = self.peers.has_majority(queue);
         // An interruption is counted before the next lease is set, so read the lease first.
         let has_lease = self.state.has_lease(turn.now);
         for number in open {
@@ -242,7 +243,9 @@ impl Requester {
             }
             RequestKind::Finish { consumer } => finish_cancel(consumer),
             RequestKind::Get { channel, no_ack } => {
-                let (queue, channel, no_ack) = (cell, *channel, *no_ack);
+                let queue = cell;
+                let channel = *channel;
+                let no_ack = *no_ack;
                 request.handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at: None });
             }
             RequestKind::Purge { .. } => {
@@ -300,8 +303,11 @@ impl Requester {
             RequestKind::Purge { .. } => Answer::Purged(Ok(0)),
             RequestKind::Counts { .. } | RequestKind::Apply { .. } => Answer::Counts(Ok(None)),
             RequestKind::Declare { channel, declare, .. } => {
-                let (channel, declare) = (*channel, Arc::clone(declare));
-                return request.handle.mailbox.retry(Retry::Declare { channel, declare });
+                let channel = *channel;
+                return request
+                    .handle
+                    .mailbox
+                    .retry(Retry::Declare { channel, declare: Arc::clone(declare) });
             }
             RequestKind::Delete { .. } => Answer::Deleted(Ok(0)),
         });
@@ -491,7 +497,8 @@ impl Requester {
         handle: &Arc<ConnectionHandle>,
         now: Timestamp,
     ) {
-        let (channel, id) = (spec.channel, spec.id);
+        let channel = spec.channel;
+        let id = spec.id;
         let name =
             self.state.queue_meta(queue).map(|meta| Arc::clone(&meta.name)).unwrap_or_default();
         let consumer = Arc::new(ProxyConsumer::new((queue, name), spec, Arc::clone(handle)));

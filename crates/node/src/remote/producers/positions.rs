@@ -145,7 +145,8 @@ impl ProducerPositions {
                 && !cell.replica.is_present()
             {
                 Rare::PositionRestored.reached();
-                let (last, missing) = (position.last(), position.missing().clone());
+                let last = position.last();
+                let missing = position.missing().clone();
                 let progress = ProducerProgress {
                     last,
                     missing,

@@ -67,7 +67,8 @@ impl Donor {
             for request in of_peer {
                 let mut response = Response { state: &self.state, to, request, n_excerpts: 0 };
                 let is_exhaustive = response.send_excerpts(read, store);
-                let (attempt, n_excerpts) = (request.attempt, response.n_excerpts);
+                let attempt = request.attempt;
+                let n_excerpts = response.n_excerpts;
                 let end = RepairMessage::End { attempt, n_excerpts, is_exhaustive };
                 self.state.peers().send_frame(to, end);
             }
@@ -117,7 +118,8 @@ impl Response<'_> {
         if !holdings.has_other_chunks {
             return Ok(chunks);
         }
-        let (first, end) = (self.request.wanted.first, self.request.wanted.end());
+        let first = self.request.wanted.first;
+        let end = self.request.wanted.end();
         for slot in cell.journal.slot().into_iter().chain(cell.journal.incoming()) {
             store.chunk_indexes(slot, &mut |key, index| {
                 let overlaps = key.first_seq < end.index() && index.end_seq > first.index();
@@ -131,7 +133,8 @@ impl Response<'_> {
 
     fn send(&mut self, excerpt: &Excerpt, positions: SeqRange) {
         let Some(data) = excerpt.encode(positions) else { return };
-        let (attempt, arrived_at) = (self.request.attempt, excerpt.arrived_at);
+        let attempt = self.request.attempt;
+        let arrived_at = excerpt.arrived_at;
         let message = RepairMessage::Excerpt { attempt, arrived_at, data: data.into() };
         self.state.peers().send_frame(self.to, message);
         self.n_excerpts += 1;

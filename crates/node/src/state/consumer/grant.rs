@@ -63,7 +63,8 @@ impl RelayedGrant {
         mut report: Report,
         inbox: &mut VecDeque<Delivery>,
     ) -> Vec<Delivery> {
-        let (mut left, mut excess) = (self.flow.credit, Vec::new());
+        let mut left = self.flow.credit;
+        let mut excess = Vec::new();
         let is_current = report.number == self.flow.number;
         self.is_lowered &= !is_current;
         let after = self.n_seen + inbox.iter().map(|it| u64::from(it.n)).sum::<u64>();

@@ -35,7 +35,8 @@ impl ChunkLoad {
         cell: &'a Arc<QueueCell>,
         ids: &'a mut Vec<ChunkId>,
     ) -> impl Iterator<Item = Self> + 'a {
-        let (generation, slot) = (cell.journal.generation(), cell.journal.slot());
+        let generation = cell.journal.generation();
+        let slot = cell.journal.slot();
         let load = move |id| {
             let key = chunk_key(slot?, id);
             Some(Self { key, cell: Arc::clone(cell), id, generation, reservation: None })
@@ -119,8 +120,13 @@ impl LoadQueue {
         for get in gets.into_iter().flatten() {
             match get {
                 WaitingGet::Client { handle, channel, no_ack, asked_at } => {
-                    let (queue, asked_at) = (Arc::clone(cell), Some(asked_at));
-                    handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at });
+                    let asked_at = Some(asked_at);
+                    handle.mailbox.retry(Retry::Get {
+                        queue: Arc::clone(cell),
+                        channel,
+                        no_ack,
+                        asked_at,
+                    });
                 }
                 WaitingGet::Peer { request, asked_at } => from_peers.push((request, asked_at)),
             }

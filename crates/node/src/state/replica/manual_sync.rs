@@ -41,7 +41,8 @@ impl ManualSync {
         if !log.has_manual_followers() {
             return None;
         }
-        let (commit, last) = (log.commit(), queue.log().last_op().unwrap_or_default());
+        let commit = log.commit();
+        let last = queue.log().last_op().unwrap_or_default();
         let earlier = self.sample.take_if(|sample| sample.last <= commit);
         self.sample.get_or_insert_with(|| {
             let window = window_complete_from(queue).unwrap_or(OpIndex(u64::MAX));

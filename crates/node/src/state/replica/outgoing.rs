@@ -143,7 +143,9 @@ impl OutgoingSnapshots {
                 None => {
                     outgoing.retain(|snapshot| snapshot.node != *node);
                     let in_flight = InFlightBytes { own: 0, all: Arc::clone(total_in_flight) };
-                    let (node, at, stage) = (*node, *at, SnapshotStage::Wanted);
+                    let node = *node;
+                    let at = *at;
+                    let stage = SnapshotStage::Wanted;
                     outgoing.push(OutgoingSnapshot {
                         node,
                         at,

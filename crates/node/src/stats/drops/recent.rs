@@ -153,8 +153,15 @@ impl VhostDrops {
     fn touch(&mut self, key: Key, now: Timestamp) -> (&mut Group, &mut usize, &mut Intake) {
         let group = self.groups.entry(key.clone()).or_insert_with(|| {
             self.bytes += key_bytes(&key);
-            let (samples, intake) = (VecDeque::new(), Intake::default());
-            Group { rank: 0, n_messages: 0, first: now, last: now, samples, n_unlogged: 0, intake }
+            Group {
+                rank: 0,
+                n_messages: 0,
+                first: now,
+                last: now,
+                samples: VecDeque::new(),
+                n_unlogged: 0,
+                intake: Intake::default(),
+            }
         });
         if group.rank == 0 || second_of(group.last) < second_of(now) {
             self.by_age.remove(&group.rank);
@@ -168,7 +175,8 @@ impl VhostDrops {
 
     fn sample(&mut self, key: Key, samples: impl Iterator<Item = DropSample>, now: Timestamp) {
         let (group, bytes, intake) = self.touch(key, now);
-        let (n_own, n_all) = (group.intake.at(now), intake.at(now));
+        let n_own = group.intake.at(now);
+        let n_all = intake.at(now);
         let shared = VHOST_SAMPLES_PER_SECOND.saturating_sub(*n_all).max(usize::from(*n_own == 0));
         for sample in samples.take(shared.min(GROUP_SAMPLES_MAX - *n_own)) {
             (*n_own, *n_all) = (*n_own + 1, *n_all + 1);
@@ -194,7 +202,8 @@ impl VhostDrops {
 
     /// Returns a group if it matches the query.
     fn view(&self, vhost: &Arc<str>, key: &Key, query: &DropQuery) -> Option<DropGroup> {
-        let (site, cause) = (&key.0, DropCause::ALL[key.1]);
+        let site = &key.0;
+        let cause = DropCause::ALL[key.1];
         let is_wanted = (query.sites.is_empty() || query.sites.contains(site))
             && query.cause.is_none_or(|wanted| wanted == cause);
         let group = is_wanted.then(|| self.groups.get(key))??;

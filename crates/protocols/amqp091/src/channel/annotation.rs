@@ -36,14 +36,26 @@ impl Channel {
     /// Returns a stale annotation to the client: now, or at the commit of a transaction.
     fn return_annotation<B>(&mut self, message: &Message<'_>, context: &mut Context<'_, B>) {
         let Message { address, properties, body, .. } = *message;
-        let (persistent, priority, expires_at) = (false, 0, None);
-        let record = NewRecord { address, properties, persistent, priority, expires_at, body };
+        let record = NewRecord {
+            address,
+            properties,
+            persistent: false,
+            priority: 0,
+            expires_at: None,
+            body,
+        };
         let Some(transaction) = &mut self.transaction else {
             let frame_max = context.shared.frame_max;
             return put_unroutable(self.key.number, frame_max, address, &record, context.out);
         };
-        let (mandatory, only_delayed, screening) = (true, false, Screening::default());
-        transaction
-            .stage(&record, Staged::Routed { targets: &[], mandatory, only_delayed, screening });
+        transaction.stage(
+            &record,
+            Staged::Routed {
+                targets: &[],
+                mandatory: true,
+                only_delayed: false,
+                screening: Screening::default(),
+            },
+        );
     }
 }

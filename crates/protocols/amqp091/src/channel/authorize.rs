@@ -55,7 +55,8 @@ impl Channel {
         operation: impl FnOnce() -> Operation,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let (mut operations, failed) = (Operations::default(), Err(fault));
+        let mut operations = Operations::default();
+        let failed = Err(fault);
         let client = &mut context.shared.client;
         if !operations.must_repeat(&failed, self.key, client, context.broker, context.now) {
             return failed;

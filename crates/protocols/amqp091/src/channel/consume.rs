@@ -98,7 +98,8 @@ impl Channel {
         method: &basic::Cancel,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let (tag, nowait) = (method.consumer_tag.as_str(), method.nowait);
+        let tag = method.consumer_tag.as_str();
+        let nowait = method.nowait;
         let Some(call) = self.subscriber.unsubscribe(tag, &context.shared.consumers) else {
             self.cancel_replies(tag, context);
             self.cancel_ok(tag, nowait, context);
@@ -236,7 +237,9 @@ impl Channel {
         context: &'a mut Context<'_, B>,
     ) -> (&'a mut Subscriber, SubscribeContext<'a, B>, &'a mut Output) {
         let Shared { client, consumers, .. } = &mut *context.shared;
-        let (stats, broker, now) = (&mut self.stats, &mut *context.broker, context.now);
+        let stats = &mut self.stats;
+        let broker = &mut *context.broker;
+        let now = context.now;
         let cx = SubscribeContext { client, consumers, stats, broker, now };
         (&mut self.subscriber, cx, &mut *context.out)
     }

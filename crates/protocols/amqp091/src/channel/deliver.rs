@@ -98,7 +98,8 @@ impl Channel {
     // rabbitmq: direct reply-to
     pub(crate) fn deliver_replies(&mut self, block: &Block, shared: &mut Shared, out: &mut Output) {
         let Some(reply) = &self.reply else { return };
-        let (number, frame_max) = (self.key.number, shared.frame_max);
+        let number = self.key.number;
+        let frame_max = shared.frame_max;
         let target =
             DeliveryTarget { channel: number, frame_max, consumer_tag: reply.tag.as_bytes() };
         for (at, tag) in (0..block.len()).zip(self.subscriber.take_tags(block.len())..) {
@@ -150,7 +151,8 @@ pub(super) fn put_fetched(
     message: &FetchedMessage,
     out: &mut Output,
 ) {
-    let (record, redelivered) = (message.record(), message.is_redelivered());
+    let record = message.record();
+    let redelivered = message.is_redelivered();
     let remaining = u32::try_from(message.remaining).unwrap_or(u32::MAX);
     put_get_ok(out.buf(), channel, message.tag, redelivered, record.address(), remaining);
     put_content(channel, frame_max, &message.properties(), record.body(), out);
@@ -195,7 +197,8 @@ pub(crate) fn put_unroutable(
     record: &NewRecord<'_>,
     out: &mut Output,
 ) {
-    let (code, start) = (ReplyCode::NO_ROUTE, out.total());
+    let code = ReplyCode::NO_ROUTE;
+    let start = out.total();
     put_return(out.buf(), channel, code.0, code.name(), address);
     put_content(channel, frame_max, record.properties, record.body, out);
     out.mark_returns(start);

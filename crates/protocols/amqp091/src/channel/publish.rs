@@ -115,7 +115,8 @@ impl Channel {
             used += len;
             Some(message)
         };
-        let (client, stats) = (&mut context.shared.client, &mut self.stats);
+        let client = &mut context.shared.client;
+        let stats = &mut self.stats;
         let n = self.publisher.publish_run(publish.address, next, client, stats, context.broker);
         client.counters.frames_received += n;
         used
@@ -242,8 +243,10 @@ impl Channel {
             is_link: context.shared.capabilities.is_link,
             ignores_cc: context.shared.capabilities.ignores_cc,
         };
-        let (client, stats) = (&mut context.shared.client, &mut self.stats);
-        let (broker, now) = (&mut *context.broker, context.now);
+        let client = &mut context.shared.client;
+        let stats = &mut self.stats;
+        let broker = &mut *context.broker;
+        let now = context.now;
         (&mut self.publisher, PublishContext { client, stats, broker, hooks, now })
     }
 }

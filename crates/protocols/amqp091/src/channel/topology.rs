@@ -68,7 +68,8 @@ impl Channel {
                 (declare_exchange(m), m.nowait, ok)
             }
             X::Delete(m) => {
-                let (name, if_unused) = (owned(&m.exchange), m.if_unused);
+                let name = owned(&m.exchange);
+                let if_unused = m.if_unused;
                 let ok = |_: &_| AMQPClass::Exchange(X::DeleteOk(exchange::DeleteOk {}));
                 (TopologyRequest::DeleteExchange { name, if_unused }, m.nowait, ok)
             }
@@ -122,8 +123,8 @@ impl Channel {
 
 /// The arguments are read from the payload to preserve their order.
 fn declare_queue(method: &queue::Declare, payload: &[u8]) -> TopologyRequest {
-    let (name, &queue::Declare { durable, exclusive, auto_delete, .. }) =
-        (owned(&method.queue), method);
+    let name = owned(&method.queue);
+    let &queue::Declare { durable, exclusive, auto_delete, .. } = method;
     if method.passive {
         return TopologyRequest::CheckQueue { name };
     }
@@ -132,12 +133,13 @@ fn declare_queue(method: &queue::Declare, payload: &[u8]) -> TopologyRequest {
 }
 
 fn declare_exchange(method: &exchange::Declare) -> TopologyRequest {
-    let (name, &exchange::Declare { durable, auto_delete, internal, .. }) =
-        (owned(&method.exchange), method);
+    let name = owned(&method.exchange);
+    let &exchange::Declare { durable, auto_delete, internal, .. } = method;
     if method.passive {
         return TopologyRequest::CheckExchange { name };
     }
-    let (kind, arguments) = (owned(&method.kind), Table::from(&method.arguments));
+    let kind = owned(&method.kind);
+    let arguments = Table::from(&method.arguments);
     TopologyRequest::DeclareExchange { name, kind, durable, auto_delete, internal, arguments }
 }
 

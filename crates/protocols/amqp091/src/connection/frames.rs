@@ -29,7 +29,8 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> usize {
-        let (mut used, unread_returns) = (0, out.returns_len());
+        let mut used = 0;
+        let unread_returns = out.returns_len();
         self.shared.client.budget.begin_turn();
         self.replay_deferred(now, broker, out);
         while self.wants_read()
@@ -180,7 +181,8 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        let (open, max) = (self.channels.len(), self.shared.channel_max);
+        let open = self.channels.len();
+        let max = self.shared.channel_max;
         if max != 0 && open >= usize::from(max) {
             let error = ConnectionError::ChannelMax { open, max };
             return self.fail(error, (0, 0), now, broker, out);

@@ -46,7 +46,8 @@ impl<'a> Edits<'a> {
             }
             index
         };
-        let (headers_before, headers_now) = (index(before), index(now));
+        let headers_before = index(before);
+        let headers_now = index(now);
         Self { sent, before, now, headers_before, headers_now, prefixed: prefixed_keys(sent) }
     }
 
@@ -98,7 +99,8 @@ impl<'a> Edits<'a> {
 
     /// Returns the sent properties with the changed ones from `current`, if any has changed.
     fn edit_properties<'p>(&'p self, current: &Properties<'p>) -> Option<Properties<'p>> {
-        let (mut edited, mut is_edited): (Properties<'p>, _) = (self.sent.properties, false);
+        let mut edited: Properties<'p> = self.sent.properties;
+        let mut is_edited = false;
         macro_rules! follow {
             ($($field:ident from $basic:ident $(or $header:ident)?),*) => {$(
                 if self.before.$basic != self.now.$basic
@@ -142,7 +144,8 @@ pub(super) fn write_sent<'a>(
 }
 
 fn prefixed_keys<'a>(sent: &Head<'a>) -> Keys<'a> {
-    let (mut annotated, mut prefixed) = (Keys::default(), Keys::default());
+    let mut annotated = Keys::default();
+    let mut prefixed = Keys::default();
     for key in sent.annotations.named().filter_map(|(name, value)| header_of(name, value)) {
         annotated.add(key);
     }

@@ -280,7 +280,8 @@ fn is_head_restored(
     trial: &mut Vec<u8>,
     address: &mut String,
 ) -> bool {
-    let (head, encoded) = (&message.head, &message.encoded);
+    let head = &message.head;
+    let encoded = &message.encoded;
     // The commonest losses need no trial.
     if head.properties.to.is_some() || head.properties.subject.is_some() {
         return false;

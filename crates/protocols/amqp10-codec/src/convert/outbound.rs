@@ -123,7 +123,8 @@ impl Outbound {
         stored: &Stored<'a>,
         additions: &Additions<'_>,
     ) -> Payload<'a> {
-        let (mut body, mut suffix) = (stored.body, &[][..]);
+        let mut body = stored.body;
+        let mut suffix = &[][..];
         match self.put_head(stored, additions) {
             Shape::Data => put_data_head(&mut self.prefix, body.len()),
             Shape::Encoded => {}

@@ -130,8 +130,9 @@ impl<'a> Section<'a> {
 
     /// Validates the sections before the body.
     pub(super) fn head(&self) -> Option<(Head<'a>, EncodedHead<'a>)> {
-        let (mut head, mut encoded, mut rest) =
-            (Head::default(), EncodedHead::default(), self.head);
+        let mut head = Head::default();
+        let mut encoded = EncodedHead::default();
+        let mut rest = self.head;
         head.take(&mut rest, &mut encoded).ok().filter(|()| rest.is_empty())?;
         Some((head, encoded))
     }

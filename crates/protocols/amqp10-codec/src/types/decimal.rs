@@ -55,7 +55,8 @@ impl fmt::Display for Decimal {
             Magnitude::Finite { coefficient, exponent: 0 } => write!(f, "{sign}{coefficient}"),
             Magnitude::Finite { coefficient, exponent: exponent @ -34..0 } => {
                 let places = exponent.unsigned_abs();
-                let (unit, width) = (10u128.pow(places), places as usize);
+                let unit = 10u128.pow(places);
+                let width = places as usize;
                 write!(f, "{sign}{}.{:0width$}", coefficient / unit, coefficient % unit)
             }
             Magnitude::Finite { coefficient, exponent } => {

@@ -299,7 +299,8 @@ impl<'w, B: Buffer> Writer<'w, B> {
 
     /// Fills in the three-byte head at `at`, and moves the content if it needs a longer one.
     fn close(&mut self, at: usize, count: u32) {
-        let (code, end) = (self.out[at], self.out.len());
+        let code = self.out[at];
+        let end = self.out.len();
         let len = end - at - 3;
         match (u8::try_from(len + 1), u8::try_from(count)) {
             (_, Ok(0)) if code == code::LIST8 => {

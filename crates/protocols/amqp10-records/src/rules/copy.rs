@@ -65,8 +65,8 @@ fn put_changed_head(
             _ => texts.push((*field, text_of(value)?)),
         }
     }
-    let (mut properties, mut partition_key) =
-        (head.properties, head.annotations.get(PARTITION_KEY).unwrap_or_default());
+    let mut properties = head.properties;
+    let mut partition_key = head.annotations.get(PARTITION_KEY).unwrap_or_default();
     for (field, text) in &texts {
         let text = text.as_deref();
         match field {
@@ -84,7 +84,8 @@ fn put_changed_head(
     }
     let annotations = changed_annotations(head.annotations, partition_key);
     let application = changed_application_properties(head.application_properties, changes);
-    let (annotations, application_properties) = (annotations.view(), application.view());
+    let annotations = annotations.view();
+    let application_properties = application.view();
     Head { header, annotations, properties, application_properties, ..Head::default() }.encode(out);
     Ok(header.ttl)
 }
@@ -127,7 +128,8 @@ fn merge_properties(
     derived: &[u8],
     changes: &[Change<'_>],
 ) -> Result<Vec<u8>, Fault> {
-    let (original, derived) = (Properties::new(original), Properties::new(derived));
+    let original = Properties::new(original);
+    let derived = Properties::new(derived);
     let source = |field| if sets(changes, &field) { derived } else { original };
     let is_changed = |key: &[u8]| match key {
         b"x-message-id" if sets(changes, &Field::MessageId) => true,

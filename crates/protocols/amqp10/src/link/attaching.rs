@@ -98,7 +98,8 @@ impl Attaching {
         }
         let results = std::mem::take(&mut self.job.results);
         identity.temporary_queue = results.temporary_queue;
-        let (key, purpose) = (identity.key, self.purpose.take());
+        let key = identity.key;
+        let purpose = self.purpose.take();
         let mut answer = Answer { attach: self.attach(), identity, channel: channel.number };
         let mut state = match (purpose, results.subscriber) {
             (Some(Purpose::Publish { route, queue }), None) => {
@@ -154,7 +155,8 @@ impl Attaching {
 }
 
 fn find_queue<B: Broker>(name: &str, cx: &Context<'_, B>) -> Handled<QueueId> {
-    let (client, topology) = (&cx.shared.client, cx.broker.topology());
+    let client = &cx.shared.client;
+    let topology = cx.broker.topology();
     let queue = Access::new(client, &topology).find_queue(name);
     Ok(queue.ok_or_else(|| missing_queue(&client.vhost, name))?.id)
 }

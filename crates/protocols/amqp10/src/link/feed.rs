@@ -120,7 +120,8 @@ impl QueueFeed {
         how: Settlement,
         cx: &mut SubscribeContext<'_, B>,
     ) {
-        let (subscriber, last) = (&mut self.credit.subscriber, tags.end - 1);
+        let subscriber = &mut self.credit.subscriber;
+        let last = tags.end - 1;
         let is_in_order = tags.start == self.settled_below;
         if is_in_order {
             self.settled_below = tags.end;
@@ -272,8 +273,8 @@ impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
             return self.skipped.extend(self.plan.is_settling.then_some(tag));
         }
         let n_failed = failed_deliveries(self.delivery, &record);
-        let (terms, position) =
-            (self.wire.terms, Seq(self.delivery.first_seq.0 + tag - self.first_tag));
+        let terms = self.wire.terms;
+        let position = Seq(self.delivery.first_seq.0 + tag - self.first_tag);
         let locking = if self.sender.is_settled { None } else { self.plan.locking.as_ref() };
         let lock = locking.map(|it| (self.sender.base_token.plus(tag), it.locked_until(self.now)));
         let history = History { is_redelivered: redelivered, n_failed, position, lock };

@@ -167,7 +167,8 @@ impl Outgoing {
                 count_dropped_reply(&record, client, &mut *cx.broker);
                 continue;
             }
-            let (start, held_before) = (wire.out.total(), self.sender.held_bytes());
+            let start = wire.out.total();
+            let held_before = self.sender.held_bytes();
             let stored = stored(&record, record.properties());
             let payload = terms.dialect.encode(outbound, (&stored, &record), History::default());
             self.sender.send(Parts::of_record(None, payload, &record), wire);
@@ -274,7 +275,8 @@ impl Outgoing {
         if self.sender.is_idle() {
             return;
         }
-        let (start, held_before) = (cx.out.total(), self.sender.held_bytes());
+        let start = cx.out.total();
+        let held_before = self.sender.held_bytes();
         let wire = &mut Wire { channel, terms: &cx.shared.terms, out: cx.out };
         match &self.feed {
             Feed::Queue(queue) => {
@@ -367,7 +369,8 @@ impl Outgoing {
 
     pub(crate) fn info(&self, identity: &Identity) -> OutgoingLinkView {
         let Sender { handle, is_settled, bytes_max, delivery_count, credit, .. } = self.sender;
-        let (name, address) = (identity.name.clone(), identity.address.clone());
+        let name = identity.name.clone();
+        let address = identity.address.clone();
         let queue = self.feed();
         let mut filters = Vec::new();
         if let Some(map) = queue.map(|it| it.plan.filter.view()).filter(|map| !map.is_empty()) {

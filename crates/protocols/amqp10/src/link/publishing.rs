@@ -106,7 +106,8 @@ impl Publishing {
         };
         let invalid = |error| Fault::link(INTERNAL_ERROR, format!("invalid section: {error:?}"));
         let sections = Sections::parse(converted.encoded_section).map_err(invalid)?;
-        let (message, parts) = ((address, &converted, sections), (client, &mut channel.stats));
+        let message = (address, &converted, sections);
+        let parts = (client, &mut channel.stats);
         let published = publish_converted(
             &mut self.publisher,
             message,
@@ -173,7 +174,8 @@ impl Publishing {
         if !self.publisher.has_confirms_to_send() {
             return;
         }
-        let (Shared { client, terms, .. }, number) = (&mut *cx.shared, channel.number);
+        let Shared { client, terms, .. } = &mut *cx.shared;
+        let number = channel.number;
         self.publisher.flush_outcomes(client, &mut channel.stats, |tags, outcome| {
             let refusal;
             let state = match outcome {

@@ -38,8 +38,14 @@ struct WaitingRequest {
 
 impl Requests {
     pub(super) fn new(key: ChannelKey, handle: u32, node: Node) -> Self {
-        let (waiting, responses) = Default::default();
-        Self { key, handle, node, waiting, running: None, responses }
+        Self {
+            key,
+            handle,
+            node,
+            waiting: VecDeque::new(),
+            running: None,
+            responses: VecDeque::new(),
+        }
     }
 
     pub(super) fn n_unanswered(&self) -> u32 {
@@ -89,8 +95,14 @@ impl Requests {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
         }
         if let (Node::Responder(node), Some(bus)) = (&self.node, &mut cx.shared.bus) {
-            let (node, payload) = (node.clone(), arrival::normalize(payload).into_owned());
-            bus.inbox.push(Request { link: self.key, node, payload, enlistment, _charge: charge });
+            let payload = arrival::normalize(payload).into_owned();
+            bus.inbox.push(Request {
+                link: self.key,
+                node: node.clone(),
+                payload,
+                enlistment,
+                _charge: charge,
+            });
             return Ok(());
         }
         self.waiting.push_back(WaitingRequest { payload: payload.to_vec(), _charge: charge });

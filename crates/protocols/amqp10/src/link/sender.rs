@@ -138,7 +138,8 @@ impl Held {
     }
 
     fn parts(&self) -> Parts<'_> {
-        let (prefix, suffix) = (&self.prefix, &self.suffix);
+        let prefix = &self.prefix;
+        let suffix = &self.suffix;
         Parts { tag: self.tag, prefix, body: Body::Shared(&self.body), suffix }
     }
 }
@@ -255,8 +256,8 @@ impl Sender {
         progress: &mut Progress,
         Wire { channel, terms, out }: &mut Wire<'_>,
     ) -> bool {
-        let (mut tag, token) =
-            (TagBuffer::default(), self.base_token.plus(message.tag.unwrap_or(0)));
+        let mut tag = TagBuffer::default();
+        let token = self.base_token.plus(message.tag.unwrap_or(0));
         let delivery = Delivery {
             channel: channel.number,
             handle: self.handle,

@@ -30,7 +30,8 @@ impl Sending {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let (outbox, stats) = (&mut self.outbox, &mut channel.stats);
+        let outbox = &mut self.outbox;
+        let stats = &mut channel.stats;
         let published = if let Some(id) = receipt.transaction {
             self.stage(id, receipt, payload, channel, cx)
         } else if receipt.is_batch {
@@ -64,7 +65,8 @@ impl Sending {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let (outbox, stats) = (&mut self.outbox, &mut channel.stats);
+        let outbox = &mut self.outbox;
+        let stats = &mut channel.stats;
         let staged = if receipt.is_batch {
             let messages = split_batch(payload).map_err(Into::into);
             messages.and_then(|messages| outbox.stage(messages, id, stats, cx))

@@ -90,8 +90,10 @@ pub(super) enum Then {
 impl<B: Broker> Operation<'_, '_, B> {
     pub(super) fn start(&mut self, request: &Request) -> Handled<Step> {
         let message = Message::decode(&request.payload)?;
-        let (fields, body) = (message.head.application_properties, message.body.value());
-        let (name, body) = (field(fields, "operation", Value::as_text)?, body.unwrap_or_default());
+        let fields = message.head.application_properties;
+        let body = message.body.value();
+        let name = field(fields, "operation", Value::as_text)?;
+        let body = body.unwrap_or_default();
         let unsupported =
             || Fault::link(NOT_IMPLEMENTED, format!("The operation '{name}' is not supported."));
         let place = match &request.node {
@@ -394,7 +396,8 @@ impl<B: Broker> Operation<'_, '_, B> {
     }
 
     fn receive_deferred(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
-        let (queue, numbers) = (self.readable(place)?, sequence_numbers(body)?);
+        let queue = self.readable(place)?;
+        let numbers = sequence_numbers(body)?;
         let needs_session = |env: &PlanContext<'_>| {
             env.topology.queue_by_id(queue).is_some_and(|it| it.requires_session())
         };
@@ -425,8 +428,8 @@ impl<B: Broker> Operation<'_, '_, B> {
             return Ok(Step::Done(reply));
         }
         let numbers = found.iter().map(|message| message.number).collect();
-        let (how, headers) = (lookup::DeferredSettlement::Complete, Vec::new());
-        let lookup = Lookup::Settle { numbers, holder, how, headers };
+        let how = lookup::DeferredSettlement::Complete;
+        let lookup = Lookup::Settle { numbers, holder, how, headers: Vec::new() };
         self.look_up([Some((queue, lookup))], Then::Reply(reply))
     }
 
@@ -466,7 +469,8 @@ impl<B: Broker> Operation<'_, '_, B> {
         body: Map<'_>,
         work: impl FnOnce(&mut SessionLock, ConsumerId, &Context<'_, B>) -> Handled<T>,
     ) -> Handled<T> {
-        let (id, now) = (field(body, "session-id", Value::as_text)?, self.cx.now);
+        let id = field(body, "session-id", Value::as_text)?;
+        let now = self.cx.now;
         let is_held = |lock: &SessionLock| {
             lock.id().is_some_and(|own| shown_session_id(own) == id) && !lock.has_expired(now)
         };
@@ -529,7 +533,8 @@ impl<B: Broker> Operation<'_, '_, B> {
     fn list_sessions(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let queue = self.readable(place)?;
         let number = |key| field(body, key, |value| u32::try_from(value.as_u64()?).ok());
-        let (skip, top) = (number("skip")?, number("top")?);
+        let skip = number("skip")?;
+        let top = number("top")?;
         let after = body.get("last-updated-time").and_then(Value::as_timestamp);
         let after = after.map(|ms| Timestamp(ms.max(0).cast_unsigned()));
         // The end of the year 9999 asks for all sessions.

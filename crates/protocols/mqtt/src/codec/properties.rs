@@ -88,7 +88,8 @@ impl<'a> Properties<'a> {
     pub(super) fn read(cursor: &mut Cursor<'a>, allowed: Ids) -> Result<Self, Fault> {
         let len = cursor.varint()?;
         let all = cursor.take(len as usize)?;
-        let (mut rest, mut seen) = (Cursor(all), Ids(0));
+        let mut rest = Cursor(all);
+        let mut seen = Ids(0);
         while !rest.is_empty() {
             let Property { id, .. } = next(&mut rest)?;
             if !allowed.contains(id) {

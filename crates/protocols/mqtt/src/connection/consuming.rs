@@ -85,7 +85,8 @@ impl Consuming {
             stats.totals.ack = cx.client.counters.messages.ack;
             stats
         });
-        let (client, consumers) = (&mut *cx.client, &mut self.consumers);
+        let client = &mut *cx.client;
+        let consumers = &mut self.consumers;
         let context = SubscribeContext { client, consumers, stats, broker: cx.broker, now: cx.now };
         (&mut self.subscriber, context)
     }

@@ -61,18 +61,17 @@ struct Exchanges {
 
 impl Conversation {
     pub(super) fn new(config: Arc<ConnectionSettings>) -> Self {
-        let (opening, plan, session, subscriptions, scans, exchanges) = Default::default();
         let phase = Phase::New;
         Self {
             phase,
             body_bytes_max: config.max_message_size,
-            opening,
-            plan,
-            session,
-            subscriptions,
+            opening: None,
+            plan: None,
+            session: None,
+            subscriptions: Subscriptions::default(),
             deliveries: Deliveries::new(config),
-            scans,
-            exchanges,
+            scans: None,
+            exchanges: None,
         }
     }
 
@@ -287,7 +286,8 @@ impl Conversation {
         }
         self.collect(cx);
         self.acknowledge(cx)?;
-        let (exchange, counters) = (&*cx.hub.settings.exchange, &mut cx.client.counters.messages);
+        let exchange = &*cx.hub.settings.exchange;
+        let counters = &mut cx.client.counters.messages;
         if let Some((deliveries, mut to)) =
             self.recipient(exchange, cx.version, counters, cx.out, cx.now)
         {
@@ -343,7 +343,8 @@ impl Conversation {
         now: Timestamp,
     ) -> Option<(&'a mut Deliveries, Recipient<'a>)> {
         let client_id = self.session.as_ref()?.client_id();
-        let (subscriptions, scans) = (&self.subscriptions, self.scans.as_deref_mut());
+        let subscriptions = &self.subscriptions;
+        let scans = self.scans.as_deref_mut();
         let to =
             Recipient { subscriptions, scans, client_id, exchange, version, counters, out, now };
         Some((&mut self.deliveries, to))
@@ -371,7 +372,8 @@ impl Conversation {
         let (Some(plan), Some(session)) = (&mut self.plan, &mut self.session) else {
             return Ok(());
         };
-        let (subscriptions, deliveries) = (&mut self.subscriptions, &mut self.deliveries);
+        let subscriptions = &mut self.subscriptions;
+        let deliveries = &mut self.deliveries;
         let mut parts = Parts { session, subscriptions, deliveries, scans: &mut self.scans };
         if !plan.advance(answer, &mut parts, cx).inspect_err(|_| plan.refuse(cx.out))? {
             return Ok(());
@@ -379,7 +381,8 @@ impl Conversation {
         let Outcome { reply, scans, mut resumed, fault } = std::mem::take(&mut plan.outcome);
         cx.out.buf().extend_from_slice(&reply);
         if self.phase == Phase::Opening {
-            let (slot, window) = (&mut self.scans, self.deliveries.window());
+            let slot = &mut self.scans;
+            let window = self.deliveries.window();
             Scans::resume(slot, session, &self.subscriptions, &mut resumed, window, cx);
         }
         (self.plan, self.phase) = (None, Phase::Running);
@@ -435,7 +438,8 @@ impl Conversation {
     /// Tells the client of an error, and ends the connection.
     #[cold]
     pub(super) fn fail<B: Broker>(&mut self, fault: Fault, cx: &mut Turn<'_, B>) {
-        let (Fault { reason, text }, buffer) = (fault, cx.out.buf());
+        let Fault { reason, text } = fault;
+        let buffer = cx.out.buf();
         let text = text.into_owned();
         let (end, fate) = match self.phase {
             Phase::Draining(..) | Phase::Closed => return,
@@ -565,7 +569,8 @@ fn qos2_state(
     broker: &impl Broker,
 ) -> Qos2State {
     let received = publishes.map(Publishes::stored).unwrap_or_default();
-    let (released, reserved) = (deliveries.in_flight.released(), deliveries.in_flight.reserved());
+    let released = deliveries.in_flight.released();
+    let reserved = deliveries.in_flight.reserved();
     let labels = publishes.and_then(|publishes| publishes.labels(has_ended));
     // Labels prove the feature level too, of which this node may not have learned yet.
     let is_extended = labels.is_some() || broker.environment().level.supports_send_ids();

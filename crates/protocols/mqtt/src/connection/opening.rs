@@ -316,7 +316,8 @@ impl Opening {
     }
 
     fn connack<B>(&self, is_present: bool, expiry_s: u32, cx: &Turn<'_, B>) -> Vec<u8> {
-        let (settings, mut all) = (&cx.hub.settings, Vec::new());
+        let settings = &cx.hub.settings;
+        let mut all = Vec::new();
         all.push(properties::TOPIC_ALIAS_MAXIMUM);
         all.put_u16(settings.topic_alias_maximum);
         all.push(properties::MAXIMUM_PACKET_SIZE);
@@ -334,7 +335,8 @@ impl Opening {
 }
 
 fn deletion(queue: &QueueMeta) -> Step {
-    let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+    let vhost = Arc::clone(&queue.vhost);
+    let name = Arc::clone(&queue.name);
     Step::Call(Call::Command(Command::DeleteQueue { vhost, name, id: Some(queue.id) }))
 }
 

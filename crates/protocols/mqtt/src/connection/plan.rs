@@ -89,9 +89,15 @@ pub(super) struct Parts<'a> {
 
 impl RequestPlan {
     pub(super) fn new(reply: Vec<u8>, now: Timestamp) -> Self {
-        let (steps, awaited, joining, refusal) = Default::default();
         let outcome = Outcome { reply, ..Outcome::default() };
-        Self { steps, awaited, joining, timeout_at: now.plus(OPEN_TIMEOUT_MS), refusal, outcome }
+        Self {
+            steps: VecDeque::new(),
+            awaited: None,
+            joining: None,
+            timeout_at: now.plus(OPEN_TIMEOUT_MS),
+            refusal: Vec::new(),
+            outcome,
+        }
     }
 
     pub(super) fn push(&mut self, step: Step) {

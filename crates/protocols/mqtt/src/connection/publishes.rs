@@ -161,7 +161,8 @@ impl Publishes {
     ) -> Result<Flow, Fault> {
         let Publish { id, message: Message { qos, topic, payload, retain, .. }, .. } = *publish;
         if retain && cx.broker.environment().process.is_some() {
-            let (check, connected_at) = (&mut self.claim_check, cx.core.connected_at());
+            let check = &mut self.claim_check;
+            let connected_at = cx.core.connected_at();
             if !check.pass(parts.session, parts.saves, cx.client.id, connected_at, cx.now)? {
                 return Ok(Flow::Repeat);
             }
@@ -206,8 +207,15 @@ impl Publishes {
             ids.free(id);
             save = parts.saves.note_qos2_change(parts.session);
         }
-        let (is_confirmed, is_skipped) = (false, !is_new);
-        self.unanswered.push_back(Unanswered { id, qos, reason, is_confirmed, is_skipped, save });
+        let is_skipped = !is_new;
+        self.unanswered.push_back(Unanswered {
+            id,
+            qos,
+            reason,
+            is_confirmed: false,
+            is_skipped,
+            save,
+        });
         Ok(Flow::Done)
     }
 
@@ -336,7 +344,8 @@ impl Publishes {
         client: &mut ClientState,
     ) {
         let Self { producer, unanswered, received, n_unconfirmed_qos2, send_ids, .. } = self;
-        let (n_answered, upto) = (self.n_answered, &mut self.confirmed_upto);
+        let n_answered = self.n_answered;
+        let upto = &mut self.confirmed_upto;
         producer.take_confirms(client, |confirmation| {
             let (tags, is_stored) = match confirmation {
                 Confirmation::Ack { tag, multiple: true } => {
@@ -350,7 +359,8 @@ impl Publishes {
                 if std::mem::replace(&mut publish.is_confirmed, true) {
                     continue;
                 }
-                let (id, is_first) = (publish.id, publish.qos == 2 && !publish.is_skipped);
+                let id = publish.id;
+                let is_first = publish.qos == 2 && !publish.is_skipped;
                 *n_unconfirmed_qos2 -= usize::from(is_first);
                 if is_stored && is_first {
                     received.entry(id).and_modify(|it| it.is_confirmed = true);

@@ -142,7 +142,8 @@ impl Scans {
                 this.late_at = Some(cx.now);
             }
             for delivery in replay.unanswered {
-                let (id, qos) = (delivery.id, delivery.qos);
+                let id = delivery.id;
+                let qos = delivery.qos;
                 let mut released = qos2.iter().flat_map(|state| &state.released);
                 if released.any(|known| known.id == id) {
                     continue;
@@ -285,7 +286,9 @@ impl Scans {
         cx: &Turn<'_, B>,
     ) -> bool {
         let mut n_free = window.n_free(self.outbox.n_with_id());
-        let (mut taken, mut bytes, mut has_room) = (Vec::new(), 0, true);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        let mut has_room = true;
         self.searches.step(&self.store.lock(), subscriptions, cx.now, |found| {
             let needs_id = found.qos() > 0;
             has_room = !needs_id || n_free > 0;
@@ -338,7 +341,8 @@ impl Scans {
     }
 
     fn save(&mut self, session: &MqttSession, hub: &Hub, now: Timestamp) {
-        let (unanswered, scans) = (self.outbox.unanswered(), self.searches.positions());
+        let unanswered = self.outbox.unanswered();
+        let scans = self.searches.positions();
         let is_needed = !unanswered.is_empty() || !scans.is_empty();
         let queue = if is_needed { session.queue() } else { None };
         let replay = queue.map(|queue| Replay { queue, unanswered, scans });

@@ -49,7 +49,8 @@ pub(super) struct Answers {
 impl SendIds {
     /// Continues with the stored labels of an earlier connection.
     pub(super) fn resume(labels: Labels, session: &MqttSession, broker: &mut impl Broker) -> Self {
-        let (term, fresh_label) = (session.version(), random(broker));
+        let term = session.version();
+        let fresh_label = random(broker);
         Self {
             expects_resends: !labels.is_settled,
             labels,

@@ -75,7 +75,8 @@ impl MqttSession {
     ) -> Result<(Self, Option<Ticket>), Fault> {
         let Claim { client_id, is_present, queue, shares, requested_expiry_s, .. } = claim;
         let is_durable = is_present || requested_expiry_s.min(claim.expiry_s_max) > 0;
-        let (waker, owner) = (cx.broker.waker(cx.client.key()), cx.hub.owner(cx.broker));
+        let waker = cx.broker.waker(cx.client.key());
+        let owner = cx.hub.owner(cx.broker);
         let continues = is_present && has_running_will(&shared, &client_id, cx);
         let mut store = shared.lock();
         store.check_live()?;
@@ -146,7 +147,8 @@ impl MqttSession {
         connection: ConnectionId,
         now: Timestamp,
     ) -> (Option<Qos2State>, Option<Ticket>) {
-        let (mut store, id) = (self.store.lock(), &self.client_id);
+        let mut store = self.store.lock();
+        let id = &self.client_id;
         store.presences.stop_waiting(id, connection);
         let mut resumed = None;
         if let Some((_, value)) = store.get(Kind::Qos2, id) {
@@ -343,7 +345,8 @@ impl MqttSession {
     }
 
     fn write_qos2(&mut self, state: Option<Qos2State>, now: Timestamp) {
-        let (mut store, id) = (self.store.lock(), &self.client_id);
+        let mut store = self.store.lock();
+        let id = &self.client_id;
         let known = self.qos2.unwrap_or_else(|| store.new_stamp(Kind::Qos2, id, now));
         self.qos2 = Some(store.write_after(Kind::Qos2, id, known, state.map(Value::Qos2)));
     }
@@ -384,7 +387,8 @@ pub(super) fn check_will(
     topology: &Topology,
     hub: &Hub,
 ) -> Result<(), BrokerError> {
-    let (access, exchange) = (Access::new(client, topology), &*hub.settings.exchange);
+    let access = Access::new(client, topology);
+    let exchange = &*hub.settings.exchange;
     access.check_exchange(Permission::Write, exchange)?;
     let key: Vec<_> = topic::key(will.topic.as_bytes()).collect();
     access.check_topic_key(Permission::Write, exchange, &key)

@@ -62,8 +62,11 @@ pub(super) fn subscribe<B: Broker>(
         return None;
     }
     let mut plan = RequestPlan::new(Vec::new(), cx.now);
-    let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
-    let (mut joins, mut replacements) = (Vec::new(), BTreeMap::new());
+    let mut reasons = Vec::new();
+    let mut own_qos = None;
+    let mut refused = None;
+    let mut joins = Vec::new();
+    let mut replacements = BTreeMap::new();
     let mut room = or_unlimited(cx.hub.settings.max_subscriptions).saturating_sub(n_bindings);
     for (&(filter, options), checked) in filters.iter().zip(checks) {
         if let Err(fault) =
@@ -119,11 +122,13 @@ pub(super) fn unsubscribe<B: Broker>(
     cx: &Turn<'_, B>,
 ) -> RequestPlan {
     let own_queue = topic::session_queue(parts.session.client_id());
-    let (mut plan, mut reasons) = (RequestPlan::new(Vec::new(), cx.now), Vec::new());
+    let mut plan = RequestPlan::new(Vec::new(), cx.now);
+    let mut reasons = Vec::new();
     let n_shares = parts.session.shares().len();
     let mut obsolete = Vec::new();
     for &filter in filters {
-        let (mut existed, guessed) = (true, imported::remove_guess(filter, parts));
+        let mut existed = true;
+        let guessed = imported::remove_guess(filter, parts);
         if parts.session.remove_share(filter) {
             plan.push(Step::Cancel { share: Some(filter.into()) });
         } else if let Some(options) = parts.subscriptions.remove(filter) {
@@ -191,7 +196,9 @@ pub(super) fn restore(
 /// Plans the consumers of shared subscriptions, with their queues and bindings. Those are first
 /// created together; the steps of each subscription then find its failure, if there is one.
 pub(super) fn join_all<B: Broker>(joins: Vec<Join>, plan: &mut RequestPlan, cx: &Turn<'_, B>) {
-    let (mut new_queues, mut all_specs, mut steps) = (Vec::new(), Vec::new(), Vec::new());
+    let mut new_queues = Vec::new();
+    let mut all_specs = Vec::new();
+    let mut steps = Vec::new();
     for Join { share, no_ack, reason_at } in joins {
         let queue = topic::shared_queue(&share.filter);
         let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).cloned();
@@ -296,7 +303,8 @@ fn rebind<B: Broker>(
     cx: &Turn<'_, B>,
 ) {
     let is_durable = parts.session.is_durable();
-    let (mut wanted, mut obsolete) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut obsolete = Vec::new();
     for (filter, Replacement { before, after }) in &replacements {
         let specs = bindings(filter, is_durable.then_some(*after), queue, cx.client, cx.hub);
         let replaced = take_bindings(filter, *before, queue, parts, cx);
@@ -360,7 +368,8 @@ fn prepare_queue<B: Broker>(
     cx: &Turn<'_, B>,
 ) -> Vec<Step> {
     let is_durable = parts.session.is_durable();
-    let (share, no_ack) = (None, qos == 0 && !is_durable);
+    let share = None;
+    let no_ack = qos == 0 && !is_durable;
     if parts.session.queue().is_some() {
         let must_ack = !no_ack && parts.deliveries.is_own_no_ack();
         let steps = [Step::Cancel { share: None }, Step::Consume { queue, share, no_ack }];

@@ -35,7 +35,8 @@ impl<B: Broker> Turn<'_, B> {
     /// Call this after permission checks that may have failed, and before their operation has any
     /// effect. Returns whether they must be repeated, once the backend has decided.
     pub(super) fn must_repeat_checks(&mut self) -> bool {
-        let (failed, key) = (Err::<(), ()>(()), self.client.key());
+        let failed = Err::<(), ()>(());
+        let key = self.client.key();
         self.operations.must_repeat(&failed, key, self.client, self.broker, self.now)
     }
 

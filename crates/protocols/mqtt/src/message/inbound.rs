@@ -50,7 +50,8 @@ pub(crate) struct Origin<'a, B> {
 
 impl Producer {
     pub(crate) fn new(key: ChannelKey) -> Self {
-        let (plain, mut confirming) = (Publisher::new(key), Publisher::new(key));
+        let plain = Publisher::new(key);
+        let mut confirming = Publisher::new(key);
         confirming.enable_confirms();
         Self { plain, confirming, stats: ChannelStats::default(), composer: Composer::default() }
     }

@@ -57,7 +57,8 @@ pub(crate) struct Header<'a> {
 impl<'a> Stored<'a> {
     #[inline]
     pub(crate) fn new(record: Record<'a>, exchange: &'a str, buffer: &'a mut TopicBuffer) -> Self {
-        let (key, section) = (record.routing_key(), Section::decode(record.sections()));
+        let key = record.routing_key();
+        let section = Section::decode(record.sections());
         // Dead-lettering keeps the section, but may replace the key.
         let is_unchanged = |topic: &&[u8]| {
             let stored_len = topic.len().min(SHORT_STRING_MAX - 3);

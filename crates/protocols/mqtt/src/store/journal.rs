@@ -25,8 +25,14 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(super) fn new(vhost: Arc<str>, bell: Arc<Bell>) -> Self {
-        let (changed, issued, done, waiters) = Default::default();
-        Self { vhost, bell, changed, issued, done, waiters }
+        Self {
+            vhost,
+            bell,
+            changed: VecDeque::new(),
+            issued: Ticket::default(),
+            done: Ticket::default(),
+            waiters: VecDeque::new(),
+        }
     }
 
     /// Returns a ticket for everything so far. `waker` is woken when it is done.

@@ -162,7 +162,8 @@ impl Log {
 
     /// Reads the stream, or declares it if there is anything to write. Returns whether it called.
     fn attach(&mut self, now: Timestamp, broker: &mut impl Broker) -> bool {
-        let (user, mut arguments) = (User::operator().name, Table::new());
+        let user = User::operator().name;
+        let mut arguments = Table::new();
         let call = match self.stream {
             None if self.store.lock().journal.is_idle() => return false,
             None => {
@@ -279,7 +280,8 @@ impl Log {
                 }
             }
         }
-        let (range, how) = (SeqRange { first: first_seq, n }, Settlement::Ack);
+        let range = SeqRange { first: first_seq, n };
+        let how = Settlement::Ack;
         self.settles.push(Settle { consumer: Some(consumer), range, how });
     }
 
@@ -325,14 +327,14 @@ impl Log {
             append(stream, &record, Some((self.key, self.n_published)), broker);
         }
         let n_unconfirmed = entries.len() as u64 + 1;
-        let (is_refused, is_read, started_at) = (false, false, now);
+        let started_at = now;
         self.batch = Some(Batch {
             entries,
             ticket,
             first_tag,
             n_unconfirmed,
-            is_refused,
-            is_read,
+            is_refused: false,
+            is_read: false,
             is_overtaken: false,
             started_at,
         });
@@ -412,7 +414,9 @@ fn append(
     let Ok(body) = postcard::to_allocvec(record).map(Bytes::from) else {
         unreachable!("every record can be encoded");
     };
-    let (address, properties, body) = (&[0, 0], &[0, 0], body_of(&body));
+    let address = &[0, 0];
+    let properties = &[0, 0];
+    let body = body_of(&body);
     let record =
         NewRecord { address, properties, persistent: true, priority: 0, expires_at: None, body };
     broker.publish(stream, &record, confirm);

@@ -127,7 +127,8 @@ impl Upkeep {
                 self.searched = Some((goal, 0));
                 continue;
             }
-            let (mut of_expiry, mut others) = (Vec::new(), Vec::new());
+            let mut of_expiry = Vec::new();
+            let mut others = Vec::new();
             for queue in vhost.queues().filter(|queue| is_durable_queue(queue)) {
                 if !self.resting.contains_key(&queue.id) {
                     match self.task(queue, goal) {
@@ -141,7 +142,8 @@ impl Upkeep {
             if of_expiry.is_empty() || vhost.queue(MQTT_STORE).is_none() {
                 self.due.extend(of_expiry);
             } else {
-                let (name, store) = (vhost.name(), hub.store(vhost.name(), &topology));
+                let name = vhost.name();
+                let store = hub.store(vhost.name(), &topology);
                 let limits = FormerLimits::new(Arc::clone(name), store);
                 self.held.insert(Arc::clone(name), (limits, of_expiry));
             }

@@ -37,14 +37,14 @@ impl Wills {
         let mut client = ClientState::new(key.connection, Peer::default());
         client.vhost = vhost;
         client.set_user(Arc::new(User::operator()));
-        let (producer, unconfirmed) = (Producer::new(key), BTreeMap::new());
+        let producer = Producer::new(key);
         Self {
             store,
             client,
             producer,
             ids: WillIds::default(),
             n_confirmable: 0,
-            unconfirmed,
+            unconfirmed: BTreeMap::new(),
             sync: None,
         }
     }

@@ -56,7 +56,8 @@ pub fn read(text: &str) -> Result<Content, Error> {
 }
 
 fn entity(kind: Kind, node: Node<'_, '_>) -> Result<Content, Error> {
-    let (mut description, mut first_rule) = (Description::default(), None);
+    let mut description = Description::default();
+    let mut first_rule = None;
     let mut authorization = Vec::new();
     for property in elements(node) {
         match (name(property), property.first_element_child()) {
@@ -150,7 +151,8 @@ fn pairs(list: Option<Node<'_, '_>>) -> Result<Table, Error> {
             return Err(Error::Invalid("A property needs a Key and a Value.".to_owned()));
         };
         check_property_name(&key)?;
-        let (kind, text) = (type_of(node), text(node));
+        let kind = type_of(node);
+        let text = text(node);
         let value = typed(kind, &text).ok_or_else(|| {
             Error::Invalid(format!(
                 "The value of '{key}' must be a valid string, int, long, double, boolean, \

@@ -62,7 +62,8 @@ impl Drop for Held<'_> {
 
 impl Worker<'_> {
     async fn run(mut self) -> Result<(), WorkbenchError> {
-        let (clock, rate) = (&self.broker.clock, self.job.plan().request.rate);
+        let clock = &self.broker.clock;
+        let rate = self.job.plan().request.rate;
         after_pause(|| self.job.check_visible(&self.broker.node)).await?;
         let mut selector = Selector::new(Arc::clone(&self.broker.node), Arc::clone(self.job));
         while !self.job.is_cancelled() {
@@ -70,7 +71,8 @@ impl Worker<'_> {
             check_permissions(self.broker, self.job, &self.user).await?;
             let batch;
             (selector, batch) = next_batch(self.broker, selector).await?;
-            let (n, is_last) = (batch.n_messages() as u64, batch.is_last);
+            let n = batch.n_messages() as u64;
+            let is_last = batch.is_last;
             if !batch.deletions.is_empty() {
                 self.delete(&batch.deletions).await?;
             } else if !batch.copies.is_empty() {
@@ -93,7 +95,8 @@ impl Worker<'_> {
     }
 
     async fn delete(&mut self, chosen: &[Seq]) -> Result<(), WorkbenchError> {
-        let (Broker { node, clock, .. }, plan) = (&**self.broker, self.job.plan());
+        let Broker { node, clock, .. } = &**self.broker;
+        let plan = self.job.plan();
         let source = (plan.source.id, plan.era);
         let n = after_pause(|| node.browser().delete(source, chosen, clock.now())).await?;
         self.job.note_deleted(n);
@@ -102,13 +105,16 @@ impl Worker<'_> {
     }
 
     async fn transfer(&mut self, mut copies: Vec<MessageCopy>) -> Result<(), WorkbenchError> {
-        let (broker, job) = (&**self.broker, &**self.job);
-        let (Broker { node, clock, .. }, plan) = (broker, job.plan());
+        let broker = &**self.broker;
+        let job = &**self.job;
+        let Broker { node, clock, .. } = broker;
+        let plan = job.plan();
         node.browser().check_disk_alarm()?;
         let publisher = match &mut self.publisher {
             Some(publisher) => publisher,
             none @ None => {
-                let (user, vhost) = (&self.user, &plan.request.vhost);
+                let user = &self.user;
+                let vhost = &plan.request.vhost;
                 let session = InternalSession::open(node, clock, user, vhost, true).await;
                 none.insert(Publisher { session: session.map_err(refused)?, n_published: 0 })
             }

@@ -69,7 +69,8 @@ impl Api {
         let namespace = read(self.path("namespace_path", "namespace"))?;
         let host = self.get("host").unwrap_or("kubernetes.default.svc.cluster.local");
         let server = join_address(host, self.get("port").unwrap_or("443").parse()?);
-        let (scheme, service) = (self.get("scheme").unwrap_or("https"), self.get("service_name"));
+        let scheme = self.get("scheme").unwrap_or("https");
+        let service = self.get("service_name");
         let path =
             format!("api/v1/namespaces/{namespace}/endpoints/{}", service.unwrap_or("rabbitmq"));
         let url: HttpUrl = format!("{scheme}://{server}/{path}").parse()?;
@@ -119,7 +120,8 @@ impl Api {
             let by_name = by_name.map(|pod| join_address(&format!("{pod}{suffix}"), self.port));
             let mut addresses = by_name.into_iter().chain(ip.map(|ip| join_address(ip, self.port)));
             if let Some(address) = addresses.next() {
-                let (fallback, presence) = (addresses.next(), Presence::Configured);
+                let fallback = addresses.next();
+                let presence = Presence::Configured;
                 endpoints.others.push(Candidate { address, fallback, presence });
             }
         }

@@ -231,8 +231,8 @@ impl Acceptor {
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
         let tls = self.tls.as_ref().map(ClientTls::current);
-        let (admission, context) =
-            (self.proxies.admission(peer.remote.ip()), Arc::clone(&self.context));
+        let admission = self.proxies.admission(peer.remote.ip());
+        let context = Arc::clone(&self.context);
         let secondaries = self.secondaries.clone();
         let serve = |mut stream| async move {
             let _slot = slot;

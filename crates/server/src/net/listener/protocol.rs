@@ -75,8 +75,8 @@ impl ProtocolListener {
         let is_retired = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_retired);
         let serve = move |client: Client, context: Arc<Context>| -> BoxFuture<'static, ()> {
-            let (Client { stream, peer, upgrade, endpoints }, configure) =
-                (client, configure.clone());
+            let Client { stream, peer, upgrade, endpoints } = client;
+            let configure = configure.clone();
             let at = context.clock.now();
             let arrival = Arrival { stream, input: Vec::new(), peer, context, at };
             serve_arrival(arrival, Some(Arc::clone(&flag)), move |it: &mut P| {
@@ -150,9 +150,10 @@ impl ProtocolListener {
             return Ok(());
         };
         let admission = self.proxies.admission(peer.remote.ip());
-        let (tls, endpoint) =
-            (acceptor.tls.as_ref().map(ClientTls::current), self.endpoint.clone());
-        let (serve, context) = (Arc::clone(&self.serve), Arc::clone(&acceptor.context));
+        let tls = acceptor.tls.as_ref().map(ClientTls::current);
+        let endpoint = self.endpoint.clone();
+        let serve = Arc::clone(&self.serve);
+        let context = Arc::clone(&acceptor.context);
         let task = |mut stream| {
             // Boxed, so that an open connection keeps no space for its handshakes.
             let handshakes = Box::pin(async move {

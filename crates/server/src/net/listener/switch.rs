@@ -64,7 +64,9 @@ impl ListenerSwitch {
         F: Future<Output = ()>,
         S: Fn(TcpListener) -> F,
     {
-        let (switch, address, ipv6_only) = (Arc::clone(self), socket.address, socket.ipv6_only);
+        let switch = Arc::clone(self);
+        let address = socket.address;
+        let ipv6_only = socket.ipv6_only;
         let mut listener = socket.listen(backlog)?;
         let mut counted = Counted::open(Arc::clone(self));
         Ok(async move {

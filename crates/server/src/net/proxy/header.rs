@@ -145,7 +145,8 @@ fn parse_v2(bytes: &[u8]) -> Result<Header, HeaderError> {
         v2::Addresses::IPv6(ip) => Some(ipv6_ends(ip)),
         v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
     };
-    let (mut tls, mut offset) = (None, bytes.len() - header.tlv_bytes().len());
+    let mut tls = None;
+    let mut offset = bytes.len() - header.tlv_bytes().len();
     // Other types, such as the endpoint id and the padding of AWS, are skipped.
     for tlv in header.tlvs() {
         let tlv = tlv.map_err(invalid)?;
@@ -183,7 +184,8 @@ fn parse_ssl(value: &[u8]) -> Result<Option<ProxyTls>, HeaderError> {
     let [flags, _, _, _, _, nested @ ..] = value else {
         return Err(invalid("the SSL TLV is too short"));
     };
-    let (mut protocol, mut cipher) = (None, None);
+    let mut protocol = None;
+    let mut cipher = None;
     for tlv in v2::TypeLengthValues::from(nested) {
         let tlv = tlv.map_err(invalid)?;
         if tlv.kind == u8::from(v2::Type::SSLVersion) {

@@ -75,7 +75,8 @@ impl Decoder {
     /// Moves the unmasked payloads of data frames to the start of `bytes`, and returns their
     /// length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> usize {
-        let (mut at, mut n_kept) = (0, 0);
+        let mut at = 0;
+        let mut n_kept = 0;
         while at < bytes.len() && self.end.is_none() {
             if self.n_left == 0 {
                 at += self.take_head(&bytes[at..]);

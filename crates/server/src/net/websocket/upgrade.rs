@@ -196,7 +196,8 @@ async fn read_request(
     stream: &mut Box<dyn Transport>,
     mut request: Vec<u8>,
 ) -> Result<Vec<u8>, UpgradeError> {
-    let (mut unsearched, mut buffer) = (0, [0; 1024]);
+    let mut unsearched = 0;
+    let mut buffer = [0; 1024];
     loop {
         if request.first().is_some_and(|first| !first.is_ascii_uppercase()) {
             return refuse(BAD_REQUEST, NOT_HTTP);

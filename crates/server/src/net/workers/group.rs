@@ -214,7 +214,8 @@ impl Group {
         let _runtime = self.runtime.enter();
         CURRENT.set(Some(Arc::clone(&self)));
         let me = Worker(thread::current());
-        let (mut now_ns, mut wakers) = (self.now_ns(), Vec::new());
+        let mut now_ns = self.now_ns();
+        let mut wakers = Vec::new();
         let mut state = self.state.lock();
         while !state.is_stopped {
             match state.schedule.next(&me, now_ns) {

@@ -25,7 +25,8 @@ Requests may also give a boolean or a number as a string, as older tools do.
 
 #[test]
 fn docs_list_the_routes_of_the_document() {
-    let (document, mut text) = (document(), String::new());
+    let document = document();
+    let mut text = String::new();
     for section in items(&document["tags"]).map(|tag| &tag["name"]) {
         text += &format!("\n### {}\n\n", string(section));
         text += "| Route | Tag | Request | Response | Purpose |\n|---|---|---|---|---|\n";
@@ -107,7 +108,8 @@ fn type_section(name: &str, schema: &Value) -> String {
             if has_rate { "+" } else { "" },
             if is_required { "" } else { "?" }
         );
-        let (mut kind, meaning) = (type_name(property, ""), string(&property["description"]));
+        let mut kind = type_name(property, "");
+        let meaning = string(&property["description"]);
         if !is_required {
             kind = kind.replace(" or null", "");
         }

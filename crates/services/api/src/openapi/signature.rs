@@ -58,8 +58,8 @@ pub(super) fn object<T: JsonSchema>() -> Signature {
 /// Responds with a list of `T` or a page of it, which the query can filter and sort.
 pub(super) fn list<T: JsonSchema>() -> Signature {
     let schema = |generator: &mut SchemaGenerator| {
-        let (items, page) =
-            (generator.subschema_for::<Vec<T>>(), generator.subschema_for::<Page<Value>>());
+        let items = generator.subschema_for::<Vec<T>>();
+        let page = generator.subschema_for::<Page<Value>>();
         json_schema!({"anyOf": [items, {"allOf": [page, {"properties": {"items": items}}]}]})
     };
     let signature = responds(200, Body { media_type: JSON, schema });

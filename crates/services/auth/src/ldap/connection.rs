@@ -80,7 +80,8 @@ impl Connection {
         let bytes = request.encode(self.last_id).map_err(invalid)?;
         self.stream.write_all(&bytes).await?;
         self.stream.flush().await?;
-        let (mut entries, mut bytes_left) = (Vec::new(), RESPONSE_BYTES_MAX);
+        let mut entries = Vec::new();
+        let mut bytes_left = RESPONSE_BYTES_MAX;
         for _ in 0..=RESULTS_MAX {
             match Response::decode(&self.read(&mut bytes_left).await?).map_err(invalid)? {
                 (0, Response::Done(_, status)) => {

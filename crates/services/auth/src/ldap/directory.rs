@@ -201,7 +201,8 @@ impl Directory {
         password: &str,
     ) -> Result<(Pooled, bool), Failure> {
         let first = self.preferred.load(Ordering::Relaxed);
-        let (mut seat, mut failures) = (Some(seat), Vec::new());
+        let mut seat = Some(seat);
+        let mut failures = Vec::new();
         for index in (first..self.servers.len()).chain(0..first) {
             let server = &self.servers[index];
             let seat = seat.take().unwrap_or_else(|| self.pool.seat());

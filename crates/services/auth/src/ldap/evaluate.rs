@@ -105,7 +105,8 @@ impl Evaluator<'_> {
             return Err("in_group_nested needs auth.ldap.group_lookup_base".to_owned());
         }
         let wanted = self.variables.fill_dn(group).to_lowercase();
-        let (mut members, mut seen) = (VecDeque::from([self.user_dn().to_owned()]), HashSet::new());
+        let mut members = VecDeque::from([self.user_dn().to_owned()]);
+        let mut seen = HashSet::new();
         while let Some(member) = members.pop_front() {
             let filter = equals(attribute, &member);
             let found = self.search(self.group_base, scope, &filter, None).await?.entries();

@@ -98,14 +98,18 @@ impl Request<'_> {
                 // RFC 4511, 4.5.1.8: "1.1" requests no attributes.
                 let attributes = sequence(vec![string(attribute.unwrap_or("1.1"))]);
                 // Aliases are not dereferenced, and the server's own size and time limits apply.
-                let (aliases, size, time) = (choice(0), integer(0), integer(0));
-                let (base, scope) = (string(base), choice(scope as i64));
+                let aliases = choice(0);
+                let size = integer(0);
+                let time = integer(0);
+                let base = string(base);
+                let scope = choice(scope as i64);
                 (3, vec![base, scope, aliases, size, time, types_only, filter, attributes])
             }
             Self::StartTls => (23, vec![text(TagClass::Context, 0, START_TLS_OID)]),
         };
         let body = Tag::Sequence(Sequence { id: operation, class: TagClass::Application, inner });
-        let (message, mut bytes) = (sequence(vec![integer(id.into()), body]), BytesMut::new());
+        let message = sequence(vec![integer(id.into()), body]);
+        let mut bytes = BytesMut::new();
         write::encode_into(&mut bytes, message.into_structure()).map_err(|it| it.to_string())?;
         Ok(bytes)
     }

@@ -53,7 +53,8 @@ impl Pool {
     /// Takes a connection to bind anew, or returns the seat for a new one. The last connection of
     /// an identity is taken only if the pool is full.
     pub(super) fn take_spare(&self) -> Result<Pooled, Seat> {
-        let (mut idle, mut owners) = (self.idle.lock(), HashSet::new());
+        let mut idle = self.idle.lock();
+        let mut owners = HashSet::new();
         idle.retain(|it| now() - it.used < self.idle_timeout);
         let spare =
             idle.iter().rposition(|it| it.owner.key().is_none_or(|key| !owners.insert(key)));

@@ -83,7 +83,8 @@ impl KeyServer {
 
     /// Requests a fetch and waits for its end, or until an earlier one makes `is_done` true.
     pub(super) async fn fetch_unless(&self, is_done: impl Fn() -> bool) {
-        let (mut progress, number) = (self.fetches.subscribe(), self.request());
+        let mut progress = self.fetches.subscribe();
+        let number = self.request();
         while progress.borrow_and_update().finished < number && !is_done() {
             // The sender is part of `self`, so it is not dropped.
             let _ = progress.changed().await;
@@ -93,8 +94,10 @@ impl KeyServer {
     /// Fetches until it is dropped. `store` takes each key set and returns whether it has a new
     /// key.
     pub(super) async fn run(&self, store: impl Fn(Vec<Key>) -> bool) {
-        let (url, mut progress) = (&self.address.url, self.fetches.subscribe());
-        let (mut pause, mut is_healthy) = (PAUSE_MIN, true);
+        let url = &self.address.url;
+        let mut progress = self.fetches.subscribe();
+        let mut pause = PAUSE_MIN;
+        let mut is_healthy = true;
         loop {
             self.fetches.send_modify(|fetches| fetches.started += 1);
             let stored = self.fetch().await.map(|keys| (keys.len(), store(keys)));

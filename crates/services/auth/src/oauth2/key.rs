@@ -104,7 +104,8 @@ pub(super) fn read_pem(id: &str, bytes: &[u8]) -> Result<Key, String> {
 }
 
 fn public_key(info: &SubjectPublicKeyInfo<'_>) -> Option<DecodingKey> {
-    let (kind, bytes) = (&info.algorithm.algorithm, &*info.subject_public_key.data);
+    let kind = &info.algorithm.algorithm;
+    let bytes = &*info.subject_public_key.data;
     if [OID_PKCS1_RSAENCRYPTION, OID_PKCS1_RSASSAPSS].contains(kind) {
         Some(DecodingKey::from_rsa_der(bytes))
     } else if *kind == OID_KEY_TYPE_EC_PUBLIC_KEY {

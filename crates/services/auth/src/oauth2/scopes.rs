@@ -108,7 +108,8 @@ impl Scopes<'_> {
     /// Replaces each `{CLAIM}`, and leaves `{vhost}` to the grant. Returns `None` if a claim is
     /// missing, empty or not a string, because the rest of the pattern could match too much.
     fn resolve(&self, scope: &str) -> Result<Option<String>, TokenError> {
-        let (mut resolved, mut rest) = (String::new(), scope);
+        let mut resolved = String::new();
+        let mut rest = scope;
         while let Some((before, after)) = rest.split_once('{') {
             let Some((name, after)) = after.split_once('}') else { return Ok(None) };
             resolved.extend(utf8_percent_encode(before, SEPARATORS));

@@ -84,7 +84,8 @@ impl Plan {
     }
 
     fn add_audiences(&mut self, config: &Config, web: &WebOAuth) {
-        let (tokens, backends) = (&config.auth.oauth2, &config.auth.backends);
+        let tokens = &config.auth.oauth2;
+        let backends = &config.auth.backends;
         let may_verify = |name: &String| name.contains("oauth2") || name.contains("cache");
         if !tokens.is_enabled() {
             return self.warn("needs auth.oauth2.resource_server_id, so it is off");

@@ -65,7 +65,8 @@ fn word_length(text: &str) -> usize {
     if !text.starts_with(['[', '{', '<', '#', '"', '\'']) {
         return plain;
     }
-    let (mut depth, mut quote) = (0_usize, None);
+    let mut depth = 0_usize;
+    let mut quote = None;
     for (at, letter) in text.char_indices() {
         match (quote, letter) {
             (Some(open), _) => quote = (letter != open).then_some(open),

@@ -143,7 +143,8 @@ impl Environment {
         }
         ignored.retain(|name| !self.values.contains_key(name.trim_start_matches(PREFIX)));
         if !ignored.is_empty() {
-            let (path, names) = (file.path.display(), ignored.join(", "));
+            let path = file.path.display();
+            let names = ignored.join(", ");
             self.notes.push(format!("{path}: these variables have no effect in leveret: {names}"));
         }
         let commands = script.commands.iter().map(place);

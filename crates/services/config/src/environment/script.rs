@@ -64,8 +64,11 @@ pub(super) trait Lookup {
 /// # Errors
 /// Returns the line and the reason of a syntax error.
 pub(super) fn evaluate(text: &str, lookup: &impl Lookup) -> Result<Script, (usize, &'static str)> {
-    let (mut script, mut rest, mut line) = (Script::default(), text, 1);
-    let (mut depth, mut is_chained) = (0_usize, false);
+    let mut script = Script::default();
+    let mut rest = text;
+    let mut line = 1;
+    let mut depth = 0_usize;
+    let mut is_chained = false;
     while !rest.is_empty() {
         let Ok((after, (words, end))) = statement(rest) else {
             return Err((line, "unterminated quote or substitution"));
@@ -114,7 +117,8 @@ pub(super) fn evaluate(text: &str, lookup: &impl Lookup) -> Result<Script, (usiz
 impl Script {
     /// Expands a value. It stops growing soon after [`VALUE_BYTES_MAX`].
     fn expand(&self, parts: &[Part<'_>], lookup: &impl Lookup) -> (String, Certainty) {
-        let (mut text, mut certainty) = (String::new(), Certainty::Known);
+        let mut text = String::new();
+        let mut certainty = Certainty::Known;
         for part in parts {
             let known = match *part {
                 Part::Text(literal) => Some(literal.to_owned()),

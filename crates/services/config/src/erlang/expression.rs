@@ -59,7 +59,8 @@ fn apply(left: Term, operator: &str, right: Term) -> Option<Term> {
             Integer(left.checked_mul(2_i64.checked_pow(right.try_into().ok()?)?)?)
         }
         (left, _, right) => {
-            let (left, right) = (float(&left)?, float(&right)?);
+            let left = float(&left)?;
+            let right = float(&right)?;
             let result = match operator {
                 "+" => left + right,
                 "-" => left - right,

@@ -40,7 +40,8 @@ pub struct Pod {
 impl Pod {
     /// Returns `None` if the node name has no ordinal and no seed node is configured.
     pub fn of(config: &Config, port: u16) -> Option<Self> {
-        let (keys, own) = (&config.cluster_formation, own_address(config, port));
+        let keys = &config.cluster_formation;
+        let own = own_address(config, port);
         let first = keys.get("k8s.ordinal_start").and_then(|it| it.parse().ok()).unwrap_or(0);
         let size = Formation::of(config).size_hint.unwrap_or(USUAL_SIZE).min(NODES_MAX);
         let host = host_of(&config.node_name);

@@ -48,7 +48,8 @@ impl Bitnami<'_> {
 
     fn add_user(&mut self, has_image_defaults: bool) {
         let environment = self.environment;
-        let (name, password) = (environment.get("USERNAME"), environment.get("PASSWORD"));
+        let name = environment.get("USERNAME");
+        let password = environment.get("PASSWORD");
         let named = environment.get("DEFAULT_USER").or_else(|| self.settings.get("default_user"));
         let is_named = named.is_some();
         if name.is_none() && !environment.is_bitnami() && environment.get("USER").is_some() {

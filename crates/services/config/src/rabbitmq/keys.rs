@@ -242,7 +242,8 @@ impl Translator {
         {
             return Ok(true);
         }
-        let (table, known) = (&mut self.translated.table, &self.known);
+        let table = &mut self.translated.table;
+        let known = &self.known;
         if self.web.add(table, known, words, value)? || stomp::add(table, known, words, value)? {
             return Ok(true);
         }
@@ -399,8 +400,10 @@ impl Translator {
     }
 
     fn set_listener_part(&mut self, words: &[&str], value: &str) -> Result<(), String> {
-        let (plain, tls) = (&mut self.management, &mut self.management_tls);
-        let (metrics, metrics_tls) = (&mut self.prometheus, &mut self.prometheus_tls);
+        let plain = &mut self.management;
+        let tls = &mut self.management_tls;
+        let metrics = &mut self.prometheus;
+        let metrics_tls = &mut self.prometheus_tls;
         let field = match words {
             ["management", "listener", "ip"] => &mut self.old_management.ip,
             ["management", "listener", "port"] => &mut self.old_management.port,

@@ -85,7 +85,9 @@ pub(super) fn read(
 /// Reads a value up to the closing [`LONG_QUOTE`]. `first` is its part on the key's line, and
 /// `rest` the following lines. Returns the value, the lines after it, and how many it took.
 fn long_value<'a>(first: &str, mut rest: &'a str) -> Option<(String, &'a str, usize)> {
-    let (mut value, mut line, mut n_lines) = (String::new(), first, 0);
+    let mut value = String::new();
+    let mut line = first;
+    let mut n_lines = 0;
     loop {
         if let Some((last, after)) = line.split_once(LONG_QUOTE) {
             let is_clean = after.trim().is_empty() || after.trim().starts_with('#');

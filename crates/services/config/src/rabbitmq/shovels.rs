@@ -52,14 +52,16 @@ pub(super) fn convert(term: &Term, without_effect: &mut Vec<String>) -> Result<T
 
 /// Returns a shovel and the paths of its ignored keys.
 fn shovel(term: &Term) -> Result<(Table, Vec<String>), String> {
-    let (mut top, mut out) = (Properties::of(term)?, Table::new());
+    let mut top = Properties::of(term)?;
+    let mut out = Table::new();
     let is_legacy = !top.0.iter().any(|(key, _)| *key == "source");
     let names = if is_legacy { ["sources", "destinations"] } else { ["source", "destination"] };
     let [source, destination] = names.map(|name| {
         let term = top.take(name).ok_or_else(|| format!("{name} is missing"))?;
         Properties::of(term).map_err(|reason| format!("{name}: {reason}"))
     });
-    let (mut source, mut destination) = (source?, destination?);
+    let mut source = source?;
+    let mut destination = destination?;
     if side(&mut source, ("src", DECLARATIONS[0]), &mut out)
         .map_err(|it| format!("{}: {it}", names[0]))?
     {

@@ -301,7 +301,8 @@ impl Amqp10 {
 
 impl Outlet for Amqp10 {
     fn send(&mut self, channel: u16, method: &AMQPClass) {
-        let (session, output) = (&mut self.session, &mut self.wire.output);
+        let session = &mut self.session;
+        let output = &mut self.wire.output;
         match method {
             AMQPClass::Channel(channel::AMQPMethod::Open(_)) => {
                 self.answers.push_back(Answer::Reply(channel));

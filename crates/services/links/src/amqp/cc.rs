@@ -16,7 +16,8 @@ pub(crate) fn copy_unrouted(field: &Field<'_>, out: &mut TableWriter<'_>) {
 pub(super) fn hide(properties: &[u8]) -> Option<Vec<u8>> {
     let old = Properties::new(properties).headers()?;
     old.get("CC").or_else(|| old.get("BCC"))?;
-    let (mut headers, mut hidden) = (Vec::new(), Vec::new());
+    let mut headers = Vec::new();
+    let mut hidden = Vec::new();
     let mut out = TableWriter::new(&mut headers);
     for field in old.fields() {
         copy_unrouted(&field.ok()?, &mut out);

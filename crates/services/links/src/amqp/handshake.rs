@@ -58,7 +58,8 @@ pub(super) fn client_properties(name: &str, publishing: Publishing) -> Table {
 }
 
 fn login(endpoint: &Endpoint, properties: Table) -> Result<Login<'_>, LinkError> {
-    let ((user, password), options) = (endpoint.login(), endpoint.options());
+    let (user, password) = endpoint.login();
+    let options = endpoint.options();
     let mechanisms = match endpoint.mechanisms() {
         // The local broker's mechanisms follow from the contract of `Host::connect`.
         &[only] if endpoint.is_local() => Mechanisms::Fixed(only),

@@ -105,7 +105,8 @@ impl Local {
 
     /// Passes the buffered requests to the broker and lets it work. Returns whether it has.
     pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>) -> bool {
-        let (client, has_sent) = (self.session.client(), !self.unsent.is_empty());
+        let client = self.session.client();
+        let has_sent = !self.unsent.is_empty();
         self.unsent.drain(..).for_each(|(channel, request)| client.submit_on(channel, request));
         self.unsent_bytes = 0;
         let has_worked = self.session.poll_turn(cx);
@@ -215,7 +216,8 @@ impl Outlet for Local {
 
 /// Returns the limits that a handshake with the broker would result in.
 fn agree(client: &LocalClient, endpoint: &Endpoint, identity: Identity) -> Agreed {
-    let (config, options) = (client.config(), endpoint.options());
+    let config = client.config();
+    let options = endpoint.options();
     let offered = match config.frame_max {
         limit if limit == 0 || identity == Identity::Login => limit,
         limit => limit.max(PROPERTIES_BYTES_MIN),
@@ -235,7 +237,8 @@ fn deliver(
     handle: &mut impl FnMut(Event<'_>) -> Result<(), LinkError>,
 ) -> Result<(), LinkError> {
     for message in run.messages() {
-        let (record, body) = (message.record, message.record.body().bytes());
+        let record = message.record;
+        let body = message.record.body().bytes();
         handle(Event::Deliver(Envelope {
             consumer_tag: run.consumer_tag.as_bytes(),
             tag: message.tag,

@@ -91,7 +91,8 @@ impl Request {
         let nowait = false;
         Ok(match *self {
             Self::DeclareQueue { ref name, durable, exclusive, auto_delete, ref arguments } => {
-                let (queue, arguments) = (short(name)?, fields(arguments)?);
+                let queue = short(name)?;
+                let arguments = fields(arguments)?;
                 let named = queue::Declare { queue, arguments, ..Default::default() };
                 let declare = queue::Declare { durable, exclusive, auto_delete, ..named };
                 AMQPClass::Queue(Q::Declare(declare))

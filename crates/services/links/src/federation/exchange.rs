@@ -68,8 +68,14 @@ impl ExchangeLink {
             return Err(LinkError::new("the default exchange cannot be an upstream exchange"));
         }
         let upstream = Upstream::new(selected, &exchange.vhost)?;
-        let (memory, progress) = (Mutex::default(), Progress::of_queue());
-        Ok(Self { exchange: exchange.clone(), upstream, source, memory, progress })
+        let progress = Progress::of_queue();
+        Ok(Self {
+            exchange: exchange.clone(),
+            upstream,
+            source,
+            memory: Mutex::default(),
+            progress,
+        })
     }
 
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {

@@ -126,8 +126,15 @@ impl QueueLink {
             arguments: queue.arguments.clone(),
         };
         let connection_name = upstream.connection_name(policy);
-        let (progress, is_source_kept) = (Progress::of_queue(), AtomicBool::new(false));
-        Ok(Self { queue, upstream, source, connection_name, progress, is_source_kept })
+        let progress = Progress::of_queue();
+        Ok(Self {
+            queue,
+            upstream,
+            source,
+            connection_name,
+            progress,
+            is_source_kept: AtomicBool::new(false),
+        })
     }
 
     /// Connects to the upstream and to the local broker, and declares the upstream queue.
@@ -221,9 +228,11 @@ impl Link for QueueLink {
                 connected = self.connect(cx) => connected?,
                 () = cx.stop.requested() => return Ok(Ending::Stopped),
             };
-            let (uri, queue) = (upstream.endpoint().to_string(), Arc::clone(&self.queue.name));
+            let uri = upstream.endpoint().to_string();
+            let queue = Arc::clone(&self.queue.name);
             let mut recorder = VisitRecorder::new(uri, queue, self.upstream.trust_user_id);
-            let (ends, redial) = ((upstream, downstream), self.downstream());
+            let ends = (upstream, downstream);
+            let redial = self.downstream();
             let (caller, calls) = transfer::calls();
             let transfer = Transfer { calls: Some(calls), ..self.transfer(cx, found.lifetime) };
             let lease = Lease {

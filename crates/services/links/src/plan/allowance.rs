@@ -72,7 +72,9 @@ impl<'a> Allowance<'a> {
             }
             _ => None,
         };
-        let (upstreams, mut room, mut is_cut) = (self.upstreams, self.n_links_left, false);
+        let upstreams = self.upstreams;
+        let mut room = self.n_links_left;
+        let mut is_cut = false;
         let matches = |name: &str| {
             pattern.as_ref().and_then(|it| self.timed(|| it.matches(name))).unwrap_or(false)
         };

@@ -89,7 +89,8 @@ pub(super) struct Name<'a> {
 impl Definition {
     pub(super) fn parse(value: &ParameterValue) -> Result<Self, LinkError> {
         let keys = Keys(value);
-        let (source, destination) = (Side::parse(keys, "src")?, Side::parse(keys, "dest")?);
+        let source = Side::parse(keys, "src")?;
+        let destination = Side::parse(keys, "dest")?;
         let origin = match (keys.name("src-queue")?, keys.name("src-exchange")?) {
             _ if source.is_amqp_1() => Origin::Node(keys.address("src-address")?),
             (Some(name), None) => Origin::Queue(name),

@@ -90,10 +90,14 @@ impl Survey<'_> {
     // rabbitmq: a redeclare compares `durable`, then `auto_delete`, then the arguments
     async fn shape(&mut self) -> Result<Shape, LinkError> {
         for durable in [true, false] {
-            let (name, arguments) = (self.queue.queue.clone(), Table::new());
-            let (exclusive, auto_delete) = (false, false);
-            let declare =
-                Request::DeclareQueue { name, durable, exclusive, auto_delete, arguments };
+            let auto_delete = false;
+            let declare = Request::DeclareQueue {
+                name: self.queue.queue.clone(),
+                durable,
+                exclusive: false,
+                auto_delete,
+                arguments: Table::new(),
+            };
             let Err(error) = self.connection.call(declare).await else { return Ok(Shape::Plain) };
             return match (error.reply_code(), inequivalent_field(&error.to_string())) {
                 (Some(PRECONDITION_FAILED), Some("durable")) => continue,

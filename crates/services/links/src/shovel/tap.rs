@@ -143,7 +143,8 @@ impl Tapping<'_> {
     /// Returns a name that no other shovel uses at the source. That of a local source does not
     /// depend on the cluster, so that a shovel finds its queue in imported definitions.
     fn name(&self) -> String {
-        let (id, host) = (&self.cx.id, &self.cx.host);
+        let id = &self.cx.id;
+        let host = &self.cx.host;
         let cluster = (!self.connection.endpoint().is_local()).then(|| host.cluster_id());
         let node = (id.kind == LinkKind::StaticShovel).then(|| host.node_name());
         let texts = [cluster.as_deref(), node.as_deref(), Some(&id.vhost), Some(&id.name)];
@@ -164,6 +165,10 @@ pub(super) fn temporary_queue() -> Request {
 }
 
 pub(super) fn binding(exchange: &str, queue: &str, key: &str) -> Binding {
-    let (source, destination, routing_key) = (exchange.into(), queue.into(), key.into());
-    Binding { source, destination, routing_key, arguments: Table::new() }
+    Binding {
+        source: exchange.into(),
+        destination: queue.into(),
+        routing_key: key.into(),
+        arguments: Table::new(),
+    }
 }

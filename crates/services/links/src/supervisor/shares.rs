@@ -20,7 +20,8 @@ pub(super) fn divide(
 ) -> BTreeMap<Arc<str>, usize> {
     let mut rest: Vec<_> = demands.iter().collect();
     rest.sort_by_key(|(_, demand)| std::cmp::Reverse(demand.n_wanted));
-    let (mut shares, mut n_free) = (BTreeMap::new(), n_slots);
+    let mut shares = BTreeMap::new();
+    let mut n_free = n_slots;
     loop {
         let even = n_free / rest.len().max(1);
         let Some((vhost, demand)) = rest.pop_if(|(_, it)| it.n_wanted <= even) else { break };

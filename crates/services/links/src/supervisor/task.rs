@@ -84,7 +84,8 @@ impl Instance {
     }
 
     pub(super) fn view(&self) -> LinkView {
-        let (mut fields, current) = (self.link.fields(), self.status.fields());
+        let mut fields = self.link.fields();
+        let current = self.status.fields();
         fields.retain(|(name, _)| current.iter().all(|(other, _)| other != name));
         fields.extend(current);
         let state = self.status.state().borrow().clone();
@@ -93,7 +94,8 @@ impl Instance {
     }
 
     fn context(&self, stop: StopSignal) -> LinkContext {
-        let (host, status) = (Arc::clone(&self.host), Arc::clone(&self.status));
+        let host = Arc::clone(&self.host);
+        let status = Arc::clone(&self.status);
         LinkContext { id: self.id.clone(), host, status, stop }
     }
 }
@@ -233,7 +235,8 @@ impl Runner {
         // An async block starts its timer when it is first polled.
         let until_healthy = || async { sleep(HEALTHY_AFTER).await };
         let mut healthy = pin!(until_healthy());
-        let (mut has_connected, mut is_healthy) = (false, false);
+        let mut has_connected = false;
+        let mut is_healthy = false;
         loop {
             tokio::select! {
                 biased;
@@ -266,7 +269,8 @@ impl Runner {
     /// Deletes a completed shovel. It tries once even after a stop, so that the shovel is not run
     /// again on another node.
     async fn delete_parameter(&self, value: &ParameterValue) {
-        let (environment, mut history) = (&self.instance.environment, History::default());
+        let environment = &self.instance.environment;
+        let mut history = History::default();
         let defined_at = self.instance.defined_at;
         while let Err(error) = environment.delete_shovel_at(&self.cx.id, value, defined_at).await {
             let text = format!("it has moved all its messages, but cannot be deleted yet: {error}");

@@ -71,7 +71,8 @@ impl Consumer {
     /// acks. The two overlap, so that an auto-delete queue survives.
     pub(super) fn replace(&mut self, n_received: u64, source: &mut Connection) {
         let State::Active(old) = &self.state else { return };
-        let (old, configured) = (old.clone(), &self.method.consumer_tag);
+        let old = old.clone();
+        let configured = &self.method.consumer_tag;
         let tag = match old == *configured {
             true => short_string(&format!("{configured}+")),
             false => configured.clone(),

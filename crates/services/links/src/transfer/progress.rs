@@ -77,7 +77,8 @@ impl Progress {
 
     /// Stores the record if it has changed.
     pub(crate) async fn store(&self, cx: &LinkContext) -> Result<(), LinkError> {
-        let (record, stored) = (self.record(), *self.0.stored.borrow());
+        let record = self.record();
+        let stored = *self.0.stored.borrow();
         if record.revision <= stored {
             return Ok(());
         }

@@ -199,7 +199,8 @@ impl<'a> TransferSession<'a> {
     }
 
     fn poll_destination(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
-        let (publisher, window) = (&mut self.publisher, &mut self.window);
+        let publisher = &mut self.publisher;
+        let window = &mut self.window;
         let Some(destination) = &mut self.destination else {
             self.destination = self.outage.poll(cx);
             let Some(destination) = &self.destination else { return Ok(false) };
@@ -248,7 +249,9 @@ impl<'a> TransferSession<'a> {
             self.n_suspended_ticks = 0;
         }
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
-        let (intake, consumer, window) = (&mut self.intake, &mut self.consumer, &mut self.window);
+        let intake = &mut self.intake;
+        let consumer = &mut self.consumer;
+        let window = &mut self.window;
         let step = self.source.poll_step(cx, reading, |event| match event {
             Event::Deliver(envelope) => intake.on_deliver(&envelope),
             Event::Header { body_bytes, properties } => {
@@ -461,8 +464,8 @@ impl<'a> TransferSession<'a> {
         if let Some(offset) = self.window.next_stream_offset() {
             self.settings.progress.set_stream_offset(offset, self.intake.landmark());
         }
-        let (mut tally, n_pending) =
-            (std::mem::take(&mut self.window.tally), self.window.n_pending());
+        let mut tally = std::mem::take(&mut self.window.tally);
+        let n_pending = self.window.n_pending();
         let has_settled = tally.n_forwarded + tally.n_refused > 0;
         let is_idle = n_pending == 0 || self.publisher.awaits_demand(&self.window);
         if has_settled || (is_idle && self.ending.is_none()) {

@@ -208,7 +208,8 @@ impl Probe {
         mut second: Option<&mut Connection>,
     ) -> Result<(), LinkError> {
         poll_fn(|cx| {
-            let (mut has_read, mut has_progressed) = (false, false);
+            let mut has_read = false;
+            let mut has_progressed = false;
             for connection in std::iter::once(&mut *first).chain(second.as_deref_mut()) {
                 has_progressed |= connection.poll_step(cx, Reading::On, |event| {
                     has_read = true;

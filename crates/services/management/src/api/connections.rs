@@ -116,7 +116,8 @@ pub(super) async fn reply_connections(
     let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
     let has_ids = head.local_only && head.path() == CONNECTIONS;
     let rows = move |query: &ListQuery| {
-        let (all, query) = (visible(&app, &caller), query.clone());
+        let all = visible(&app, &caller);
+        let query = query.clone();
         let waiting: HashSet<_> = app.admin.memory_waiters().into_iter().collect();
         let names =
             |it: &ConnectionView| (Key::new(&it.vhost, name(it)), it.user_provided_name.clone());
@@ -256,7 +257,8 @@ fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -
     let found = channels
         .into_iter()
         .filter_map(|channel| Some((Arc::clone(by_id.get(&channel.key.connection)?), channel)));
-    let (app, query) = (Arc::clone(app), query.clone());
+    let app = Arc::clone(app);
+    let query = query.clone();
     Rows::of_clients(
         found,
         |(on, channel)| {

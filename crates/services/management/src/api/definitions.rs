@@ -42,7 +42,8 @@ pub(super) async fn export(request: Request) -> ApiResult {
     let download: ExportParameters = request.parse_query()?;
     let app = request.app;
     let export = move || {
-        let (version, cluster) = (app.admin.product_version(), app.admin.cluster_name());
+        let version = app.admin.product_version();
+        let cluster = app.admin.cluster_name();
         Ok(app.read(|topology| export_all(topology, version, &cluster)))
     };
     reply_export(download, export).await

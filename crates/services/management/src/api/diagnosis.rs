@@ -116,7 +116,8 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
         LeaderView::Here => app.admin.queue_flow(queue.id).map_or(Leader::Nobody, |flow| {
             let log = app.admin.replica_log(queue.id, app.admin.now()).unwrap_or_default();
             let troubles = app.admin.queue_troubles(queue.id);
-            let (troubles, is_throttling) = (troubles.unwrap_or_default(), backlogs.is_throttling);
+            let troubles = troubles.unwrap_or_default();
+            let is_throttling = backlogs.is_throttling;
             let n_deferred = app.admin.n_deferred(queue.id);
             Leader::Here(Box::new(LeaderFacts { flow, log, troubles, n_deferred, is_throttling }))
         }),

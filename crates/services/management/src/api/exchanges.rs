@@ -77,7 +77,8 @@ async fn reply_list(request: Request, vhost: Option<String>) -> ApiResult {
             vhosts.flat_map(|vhost| vhost.exchanges()).cloned().collect()
         });
         exchanges.retain(|exchange| !head.local_only || counted.contains_key(&key(exchange)));
-        let (query, others) = (query.clone(), PeerStats::new(&parts));
+        let query = query.clone();
+        let others = PeerStats::new(&parts);
         Rows::lazy(exchanges, key, move |exchange| {
             let own =
                 counted.get(&key(exchange)).and_then(|it| stats::of_exchange(&app, it, &query));

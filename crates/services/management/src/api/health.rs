@@ -196,7 +196,8 @@ pub(super) async fn port(request: Request) -> ApiResult {
     if ports.contains(&port) {
         return ok_with(HealthCheck { port: Some(port), ..HealthCheck::default() });
     }
-    let (missing, ports) = (Some(port.into()), Some(ports));
+    let missing = Some(port.into());
+    let ports = Some(ports);
     failed_with("No active listener", HealthCheck { missing, ports, ..HealthCheck::default() })
 }
 

@@ -46,7 +46,9 @@ impl ParameterName<'_> {
         value: ParameterValue,
         ownership: Option<Ownership>,
     ) -> TopologyCommand {
-        let (vhost, component, name) = (self.vhost.into(), self.component.into(), self.name.into());
+        let vhost = self.vhost.into();
+        let component = self.component.into();
+        let name = self.name.into();
         TopologyCommand::put_parameter(vhost, component, name, value, ownership)
     }
 

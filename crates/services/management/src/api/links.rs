@@ -83,7 +83,8 @@ impl Listing {
     /// Adds a row for each wanted link that has none.
     fn add_unreported(&self, app: &App, merged: &mut Merged, is_wanted: impl Fn(&LinkId) -> bool) {
         let node = if app.admin.members().is_empty() { app.admin.node_name() } else { "" };
-        let (obstacle, now) = (link_obstacle(app), app.admin.now());
+        let obstacle = link_obstacle(app);
+        let now = app.admin.now();
         let defined = (self.defined)(app);
         let mut seen = app.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
         let is_defined: HashSet<_> = defined.iter().collect();
@@ -92,8 +93,13 @@ impl Listing {
             let state = unreported_state(app, id, obstacle.as_deref());
             let earlier = seen.remove(id).filter(|(old, _)| *old == state);
             let since = earlier.map_or(now, |(_, since)| since);
-            let (counts, fields) = (LinkCounts::default(), Vec::new());
-            let link = LinkView { id: id.clone(), state, since, counts, fields };
+            let link = LinkView {
+                id: id.clone(),
+                state,
+                since,
+                counts: LinkCounts::default(),
+                fields: Vec::new(),
+            };
             let mut status = status(&link, node);
             if link.state == LinkState::Starting {
                 status.reason = Some(MOVING.to_owned());

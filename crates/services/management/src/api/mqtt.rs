@@ -123,7 +123,8 @@ async fn check_keys(
     permission: Permission,
     keys: &[Vec<u8>],
 ) -> Result<(), ApiError> {
-    let (user, exchange) = (caller.user(), app.admin_for(Feature::Mqtt)?.mqtt_exchange());
+    let user = caller.user();
+    let exchange = app.admin_for(Feature::Mqtt)?.mqtt_exchange();
     let check = || {
         app.read(|topology| {
             topology.check(user, vhost, permission, Resource::Exchange(exchange))?;
@@ -178,7 +179,8 @@ impl Detail {
 }
 
 fn message_to_api(message: KeptMessage, detail: Detail) -> MqttMessage {
-    let (whole, bytes_max) = (&*message.payload, detail.payload_bytes_max());
+    let whole = &*message.payload;
+    let bytes_max = detail.payload_bytes_max();
     let kept = whole.get(..bytes_max).unwrap_or(whole);
     let text = match str::from_utf8(kept) {
         // The cut has split a character.

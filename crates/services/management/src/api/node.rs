@@ -88,7 +88,8 @@ pub(super) async fn overview(mut request: Request) -> ApiResult {
 
 /// Returns this node's part of the overview, without the number of exchanges.
 fn local_overview(app: &App, query: &ListQuery) -> Overview {
-    let (node, totals) = (&*app.admin, app.admin.totals());
+    let node = &*app.admin;
+    let totals = app.admin.totals();
     let lengths = Lengths { ready: totals.ready, unacked: totals.unacked };
     Overview {
         management_version: node.product_version().to_owned(),
@@ -130,7 +131,8 @@ fn local_overview(app: &App, query: &ListQuery) -> Overview {
 /// `monitoring` tag.
 // rabbitmq: seen with 3.10 and 4.3
 fn restrict_to_caller(app: &App, caller: &Caller, query: &ListQuery, overview: &mut Overview) {
-    let (mut lengths, mut messages) = (Value::Null, Value::Null);
+    let mut lengths = Value::Null;
+    let mut messages = Value::Null;
     for vhost in super::vhosts::list_local(app, caller, query) {
         aggregate::merge(&mut lengths, to_json(&vhost.totals));
         aggregate::merge(&mut messages, to_json(&vhost.message_stats));
@@ -146,8 +148,12 @@ fn restrict_to_caller(app: &App, caller: &Caller, query: &ListQuery, overview: &
 }
 
 fn capability(name: &str, description: &str) -> Capability {
-    let (name, description) = (name.to_owned(), description.to_owned());
-    Capability { name, description, internal_purpose: None, enabled: true }
+    Capability {
+        name: name.to_owned(),
+        description: description.to_owned(),
+        internal_purpose: None,
+        enabled: true,
+    }
 }
 
 fn exchange_types() -> Vec<Capability> {
@@ -395,7 +401,8 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
     if let Some(own) = members.iter().find(|member| member.here) {
         // The cluster metadata lacks the non-durable queues without mirrors.
         let n_unlisted = n_led.saturating_sub(own.leads);
-        let (leads, copies) = (own.leads + n_unlisted, own.copies + n_unlisted);
+        let leads = own.leads + n_unlisted;
+        let copies = own.copies + n_unlisted;
         value.leveret_cluster = Some(membership(&MemberView { leads, copies, ..own.clone() }));
         value.being_drained = own.state == MemberState::Draining;
     }

@@ -199,7 +199,8 @@ async fn set(
     let _turn = policy_turn(&spec.vhost).await?;
     check_matching_cost(app, &spec).await?;
     let unknown = unknown_nodes(app, &spec);
-    let (name, vhost) = (Arc::clone(&spec.name), Arc::clone(&spec.vhost));
+    let name = Arc::clone(&spec.name);
+    let vhost = Arc::clone(&spec.vhost);
     let response = app.put(caller, command(spec)).await?;
     if unknown.is_empty() {
         return Ok(response);
@@ -216,8 +217,9 @@ async fn set(
 /// Fails if the pattern is too slow on the vhost's present names, including those that policies
 /// of a higher priority cover at present.
 async fn check_matching_cost(app: &App, spec: &PolicySpec) -> Result<(), ApiError> {
-    let (app, vhost, pattern) =
-        (Arc::clone(app), Arc::clone(&spec.vhost), spec.pattern.to_string());
+    let app = Arc::clone(app);
+    let vhost = Arc::clone(&spec.vhost);
+    let pattern = spec.pattern.to_string();
     let rehearse = move || {
         let filter = Filter::new(&[pattern])?;
         let names: Vec<Arc<str>> = app.read(|topology| {

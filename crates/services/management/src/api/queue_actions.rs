@@ -124,13 +124,16 @@ async fn matching_queues(
     vhosts: &str,
     queues: &str,
 ) -> Result<Vec<Arc<QueueMeta>>, ApiError> {
-    let (app, vhosts, queues) = (Arc::clone(app), vhosts.to_owned(), queues.to_owned());
+    let app = Arc::clone(app);
+    let vhosts = vhosts.to_owned();
+    let queues = queues.to_owned();
     let filter = |text: String| {
         let malformed = ApiError::bad_request(format!("{text} is not a valid regular expression"));
         Filter::lenient(text)?.ok_or(malformed)
     };
     let select = move || {
-        let (vhosts, queues) = (filter(vhosts)?, filter(queues)?);
+        let vhosts = filter(vhosts)?;
+        let queues = filter(queues)?;
         let mut all: Vec<Arc<QueueMeta>> = app.read(|topology| {
             let all = topology.vhosts().flat_map(|vhost| vhost.queues());
             all.filter(|queue| queue.kind != QueueKind::Classic).cloned().collect()

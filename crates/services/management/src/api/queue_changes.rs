@@ -37,7 +37,8 @@ pub(super) async fn patch(request: Request) -> ApiResult {
     let wanted = ChangeRequest::parse(&fields, &parameters, &queue)?;
     let edit = Edit { app: &app, caller: &caller, queue: &queue, wanted: &wanted };
 
-    let (requester, now) = (Requester::Operator(caller.name()), app.admin.now());
+    let requester = Requester::Operator(caller.name());
+    let now = app.admin.now();
     let change = app.read(|topology| topology.queue_change(&queue, &wanted.patch, requester, now));
     let change = match change {
         Ok(change) => change,
@@ -135,7 +136,8 @@ impl Edit<'_> {
         let mut conflicts = impact.consumers.iter();
         match conflicts.find(|conflict| conflict.kind == ConflictKind::ExclusiveRefused) {
             Some(conflict) => {
-                let (tag, problem) = (&conflict.tag, conflict.kind.describe());
+                let tag = &conflict.tag;
+                let problem = conflict.kind.describe();
                 Err(refusal(self.queue, format!("consumer '{tag}' {problem}; cancel it first")))
             }
             None => Ok(()),

@@ -191,8 +191,10 @@ fn parse_redrive(
     fields: &Fields,
 ) -> Result<(Redrive, JobScope), ApiError> {
     check_known(fields, &[&FIELDS[..], &SCOPE_FIELDS].concat())?;
-    let (vhost, queue) = (fields.required_text("vhost")?, fields.required_text("queue")?);
-    let (to, scope) = (fields.text("to")?, parse_scope(fields, app.admin.now())?);
+    let vhost = fields.required_text("vhost")?;
+    let queue = fields.required_text("queue")?;
+    let to = fields.text("to")?;
+    let scope = parse_scope(fields, app.admin.now())?;
     check_access(app, caller, (vhost, queue), to, !scope.deletes)?;
     if to == Some(queue) {
         return Err(ApiError::bad_request("the target queue must differ from the source queue"));
@@ -360,7 +362,8 @@ fn message(entry: &Fields) -> Result<(PutMessage, SectionsBuf), ApiError> {
     };
     let text = |key: &str| entry.get(key).and_then(Value::as_str).ok_or_else(wrong);
     let bytes = |key: &str| STANDARD.decode(text(key)?).map_err(|_| wrong());
-    let (exchange, routing_key) = (text("exchange")?, text("routing_key")?);
+    let exchange = text("exchange")?;
+    let routing_key = text("routing_key")?;
     if exchange.len() > NAME_BYTES_MAX || routing_key.len() > NAME_BYTES_MAX {
         return Err(ApiError::bad_request(
             "exchange and routing_key must be at most 255 bytes long",

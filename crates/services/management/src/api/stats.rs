@@ -38,7 +38,8 @@ pub(super) fn of_messages(
 
 /// Returns a channel's counters for one exchange or queue, with their rates.
 pub(super) fn of_flow(flow: &FlowView) -> api::MessageStats {
-    let (values, earlier) = (counters::messages(&flow.stats), counters::messages(&flow.earlier));
+    let values = counters::messages(&flow.stats);
+    let earlier = counters::messages(&flow.earlier);
     with_details(&values, |at| {
         let rate = values[at].saturating_sub(earlier[at]) as f64 * 1000.0 / flow.window_ms as f64;
         Details { rate, ..Details::default() }
@@ -80,7 +81,8 @@ pub(super) fn of_exchange(
     let subject = Subject::Exchange(totals.vhost.clone(), totals.exchange.clone());
     let [publish_in_details, publish_out_details] =
         details(app, &subject, 0, query.ranges.messages).map(Some);
-    let (publish_in, publish_out) = (Some(published), Some(routed));
+    let publish_in = Some(published);
+    let publish_out = Some(routed);
     Some(api::MessageStats {
         publish_in,
         publish_in_details,
@@ -145,7 +147,8 @@ pub(super) fn length_details(
 
 /// Returns the churn counters of this node, with their rates.
 pub(super) fn of_churn(app: &App, totals: &Totals, query: &ListQuery) -> ChurnRates {
-    let (values, mut shown) = (counters::churn(totals), ChurnRates::default());
+    let values = counters::churn(totals);
+    let mut shown = ChurnRates::default();
     app.samples.with(&Subject::Node, |history| {
         let counter =
             |at: usize| (values[at], history.details(CHURN_AT + at, query.ranges.messages));

@@ -35,7 +35,8 @@ fn source_to_api(caller: &Caller, source: &Source) -> MessageSource {
     if source.kind.is_user() && !may_see(caller, &source.user) {
         return MessageSource { kind: HIDDEN.to_owned(), ..MessageSource::default() };
     }
-    let (name, user) = (source.name.to_string(), source.user.to_string());
+    let name = source.name.to_string();
+    let user = source.user.to_string();
     MessageSource { kind: source.kind.name().to_owned(), name, user }
 }
 

@@ -111,7 +111,8 @@ fn algorithm(fields: &Fields, default: HashAlgorithm) -> Result<HashAlgorithm, A
 /// Checks a user's password. Ignores the user's tags, permissions and loopback restriction.
 pub(super) async fn authenticate(request: Request) -> ApiResult {
     let fields = request.body.fields().await?;
-    let (name, password) = (fields.required_text("name")?, fields.required_text("password")?);
+    let name = fields.required_text("name")?;
+    let password = fields.required_text("password")?;
     let login = LoginRequest {
         protocol: LoginProtocol::Http,
         user: name,

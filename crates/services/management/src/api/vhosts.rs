@@ -22,8 +22,10 @@ pub(super) async fn list(request: Request) -> ApiResult {
     let mut peers = app.gather(&caller, &head.with_query(query.unshaped_query())).await;
     let parts = std::mem::take(&mut peers.parts);
     let rows = move |query: &ListQuery| {
-        let (query, others) = (query.clone(), PeerStats::new(&parts));
-        let (vhosts, totals) = (visible(&app, &caller), app.admin.vhost_totals());
+        let query = query.clone();
+        let others = PeerStats::new(&parts);
+        let vhosts = visible(&app, &caller);
+        let totals = app.admin.vhost_totals();
         let to_json = move |row: &Row| with_messages(&app, row.clone(), &totals, &query);
         Rows::lazy(vhosts, |(name, ..)| Key::named(name), to_json)
             .map(move |vhost| others.merge_into(vhost, &MERGED_FIELDS))

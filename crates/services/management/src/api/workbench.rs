@@ -79,7 +79,8 @@ async fn page(
         let reason = format!("count must be between 1 and {PAGE_MESSAGES_MAX}, got {count}");
         return Err(ApiError::bad_request(reason));
     }
-    let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
+    let scanner = Scanner::new(app, &queue, &query)?;
+    let format = Format::of(&query)?;
     let work = move || {
         let mut page = PageText::default();
         page.text.extend(b"{\"messages\":[");
@@ -212,7 +213,8 @@ fn time_limited(
     now: impl Fn() -> Timestamp,
     mut visit: impl FnMut(&BrowsedMessage<'_>) -> bool,
 ) -> impl FnMut(&BrowsedMessage<'_>) -> ControlFlow<()> {
-    let (deadline, mut goes_on) = (now().plus(SCAN_MS), true);
+    let deadline = now().plus(SCAN_MS);
+    let mut goes_on = true;
     move |message| {
         if !goes_on {
             return ControlFlow::Break(());
@@ -262,7 +264,8 @@ impl Format {
 
     fn to_api(self, message: &BrowsedMessage<'_>, payload: &[u8]) -> api::BrowsedMessage {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let (record, body) = (message.record, message.record.body().bytes());
+        let record = message.record;
+        let body = message.record.body().bytes();
         let shown = AdminMessage {
             redelivered: message.redelivered,
             exchange: text(record.exchange()),

@@ -127,7 +127,8 @@ impl RequestBody {
         // The multipart parser makes two copies.
         let needed = expected.saturating_mul(if self.boundary.is_some() { 3 } else { 1 });
         let read = async {
-            let (mut bytes, mut reservation) = (Vec::new(), None);
+            let mut bytes = Vec::new();
+            let mut reservation = None;
             while let Some(data) = next_data(&mut self.body).await {
                 let data =
                     data.map_err(|_| ApiError::bad_request("The request body is incomplete"))?;

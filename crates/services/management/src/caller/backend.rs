@@ -46,7 +46,8 @@ pub(super) async fn prefetch_vhosts(
     for batch in vhosts.chunks(CONCURRENT_MAX) {
         let mut requests = JoinSet::new();
         for vhost in batch {
-            let (decisions, check) = (Arc::clone(decisions), AccessCheck::Vhost(Arc::clone(vhost)));
+            let decisions = Arc::clone(decisions);
+            let check = AccessCheck::Vhost(Arc::clone(vhost));
             requests.spawn(async move { decisions.prefetch(check).await });
         }
         if requests.join_all().await.iter().any(Result::is_err) {

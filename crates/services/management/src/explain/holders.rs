@@ -30,7 +30,8 @@ const REQUEUING: &str = "requeuing";
 pub(crate) fn assess(view: &HolderView, now: Timestamp) -> Holder {
     let progress = &view.progress;
     let age = |at: Option<Timestamp>| at.map(|at| now.since(at));
-    let (oldest_ms, last_ack_ms) = (age(view.oldest), age(progress.last_ack));
+    let oldest_ms = age(view.oldest);
+    let last_ack_ms = age(progress.last_ack);
     let last_sign = view.oldest.max(progress.last_settle).max(progress.kept_alive);
     let is_kept_alive = age(progress.kept_alive).is_some_and(|ms| ms < STUCK_MS);
     let is_late = oldest_ms.is_some_and(|ms| ms >= STUCK_MS.max(PATIENCE * progress.hold_ms));
@@ -92,7 +93,8 @@ pub(crate) fn mark_stuck(holders: &mut [Holder]) {
 /// Adds the findings about a queue's holders to the merged explanation of all nodes.
 pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
     let has = |cause| explanation.findings.iter().any(|finding| finding.cause == cause);
-    let (has_loop, has_released) = (has(Cause::RequeueLoop), has(Cause::ConsumerReleased));
+    let has_loop = has(Cause::RequeueLoop);
+    let has_released = has(Cause::ConsumerReleased);
     let mut found: Vec<_> = holders.iter().filter_map(|it| finding(it, has_loop)).collect();
     sort::by_key(&mut found, |finding| finding.cause);
     let n_further = found.len().saturating_sub(NAMED_MAX) as u64;
@@ -113,7 +115,8 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
 
 /// While the queue `has_loop`, every holder that requeues is a suspect.
 fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
-    let (name, id) = (name(holder), &holder.id);
+    let name = name(holder);
+    let id = &holder.id;
     // Only a name that needs no quoting is safe to paste into a shell.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     let queue = Some(&*holder.queue.name).filter(|it| it.chars().all(is_plain)).unwrap_or("QUEUE");
@@ -138,7 +141,8 @@ fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
             format!("Find it with `leveret queue unacked {queue}`; {release}."),
         ),
         state if state == REQUEUING || has_loop && holder.requeue_rate > 0.0 => {
-            let (requeues, acks) = (holder.requeue_rate, holder.ack_rate);
+            let requeues = holder.requeue_rate;
+            let acks = holder.ack_rate;
             Cause::ConsumerRequeuing.finding(
                 format!("{name} requeues {requeues:.1} messages/s, and acknowledges {acks:.1}/s."),
                 "Look for the error in that application's log. If the queue has a visibility \

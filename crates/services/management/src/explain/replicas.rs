@@ -129,7 +129,8 @@ pub(super) fn replication(facts: &Facts, leader: &LeaderFacts, findings: &mut Ve
 
 fn follower(facts: &Facts, follower: &FollowerView) -> Option<Finding> {
     let member = facts.members.iter().find(|member| member.number == follower.node)?;
-    let (node, lag) = (&member.name, describe(follower.lag));
+    let node = &member.name;
+    let lag = describe(follower.lag);
     let check = format!("Check the disk and load of {node}, and the network to it.");
     Some(match follower.state {
         FollowerState::InSync if follower.lag.age_ms < SLOW_MS => return None,

@@ -200,7 +200,8 @@ struct Peak {
 impl Peak {
     /// Combines the periods that the nodes have for the same time.
     fn of(slot: &[&Period], scope: Scope<'_>) -> Self {
-        let (mut figures, mut is_partial) = (Figures::default(), false);
+        let mut figures = Figures::default();
+        let mut is_partial = false;
         for period in slot {
             match scope {
                 Scope::Totals => figures = figures.sums(&period.totals),
@@ -285,7 +286,8 @@ fn busiest(periods: &[&Period], query: &ChartQuery<'_>) -> Vec<BusyQueue> {
     let to_api = |Row(vhost, name, figures): Row| {
         let HistoryPoint { messages_ready, messages_unacknowledged, publish, deliver_get, .. } =
             figures.to_point();
-        let (vhost, name) = (vhost.to_string(), name.to_string());
+        let vhost = vhost.to_string();
+        let name = name.to_string();
         BusyQueue { vhost, name, messages_ready, messages_unacknowledged, publish, deliver_get }
     };
     rows.into_iter().take(BUSIEST_MAX).map(to_api).collect()

@@ -116,7 +116,8 @@ impl JsonStream {
     }
 
     pub(super) fn next_chunk(&mut self) -> Bytes {
-        let (mut chunk, mut n_items) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut n_items = 0;
         while let Some(part) = self.0.front_mut() {
             match part {
                 Part::Text(text) => chunk.extend_from_slice(text.as_bytes()),

@@ -42,7 +42,9 @@ pub(super) fn collect(state: &Management, totals: &Totals, scrape: &mut Scrape<'
 
 /// Returns the queues of one vhost that have a backlog, each with its age in seconds.
 fn oldest<'a>(state: &Management, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta, u64)> {
-    let (now, mut targets, mut found) = (state.admin.now(), None, Vec::new());
+    let now = state.admin.now();
+    let mut targets = None;
+    let mut found = Vec::new();
     for queue in queues.iter().filter(|it| it.kind != QueueKind::Stream && !it.is_backing_queue()) {
         let Some(metrics) = state.admin.queue_metrics(queue.id) else { continue };
         let age = age_seconds(metrics.oldest_ready, now);

@@ -23,8 +23,8 @@ pub(super) fn topology(state: &Management, selection: &Selection, scrape: &mut S
         let help = "Whether a given vhost is running";
         scrape.series(Kind::Gauge, "rabbitmq_cluster_vhost_status", help, vhosts);
     }
-    let (bindings, itself): (Count, Count) =
-        (|vhost, exchange| vhost.bindings_from(&exchange.name).count(), |_, _| 1);
+    let bindings: Count = |vhost, exchange| vhost.bindings_from(&exchange.name).count();
+    let itself: Count = |_, _| 1;
     for (group, name, help, count) in [
         (
             "exchange_bindings",
@@ -51,7 +51,8 @@ fn exchanges(state: &Management, selection: &Selection, count: Count) -> Vec<(La
         let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let series = seen.flat_map(|vhost| {
             vhost.exchanges().map(move |exchange| {
-                let (name, kind) = (&*exchange.name, exchange.type_name());
+                let name = &*exchange.name;
+                let kind = exchange.type_name();
                 let labels = labels(&[("vhost", vhost.name()), ("exchange", name), ("type", kind)]);
                 (labels, count(vhost, exchange) as u64)
             })
@@ -124,8 +125,13 @@ fn queues(state: &Management, scrape: &mut Scrape<'_>) {
     state.admin.with_topology(&mut |topology| {
         ids.extend(topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id));
     });
-    let (mut led, mut followers, mut in_sync, mut unprotected, mut leaderless) = (0, 0, 0, 0, 0);
-    let (mut without_quorum, mut under_replicated) = (0, 0);
+    let mut led = 0;
+    let mut followers = 0;
+    let mut in_sync = 0;
+    let mut unprotected = 0;
+    let mut leaderless = 0;
+    let mut without_quorum = 0;
+    let mut under_replicated = 0;
     for id in ids {
         match state.admin.leader(id) {
             LeaderView::Here => {}

@@ -338,7 +338,8 @@ fn disk_and_age(
     let Some(labels) = labels else {
         scrape.counter("stream_segments", help, segments.sum());
         let store = state.admin.store_stats().unwrap_or_default();
-        let (disk_reads, disk_writes) = (store.chunk_reads, store.groups);
+        let disk_reads = store.chunk_reads;
+        let disk_writes = store.groups;
         return scrape.object(
             &QUEUE_DISK,
             &QueueResidence { disk_reads, disk_writes, ..Default::default() },

@@ -83,7 +83,9 @@ pub(super) fn collect(state: &Management, selection: &Selection, scrape: &mut Sc
         return;
     }
     peers.retain(|member| !member.here);
-    let (mut series, mut followers, mut log_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut series = Vec::new();
+    let mut followers = Vec::new();
+    let mut log_bytes = 0;
     if !selection.is_per_object() {
         series = peers.iter().map(peer_label).collect();
         followers = vec![Followers::default(); peers.len()];
@@ -97,7 +99,8 @@ pub(super) fn collect(state: &Management, selection: &Selection, scrape: &mut Sc
                 continue;
             };
             if selection.is_per_object() {
-                let (vhost, peer) = (&*queue.vhost, &*peers[at].name);
+                let vhost = &*queue.vhost;
+                let peer = &*peers[at].name;
                 at = followers.len();
                 series.push(labels(&[("vhost", vhost), ("queue", &queue.name), ("peer", peer)]));
                 followers.push(Followers::default());

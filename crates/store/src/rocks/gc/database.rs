@@ -85,7 +85,8 @@ impl DatabaseCollector {
         pass: &Pass,
     ) -> Result<u64, StoreError> {
         let tables = || store.db.property(column, "rocksdb.live-sst-files-size");
-        let (size, last) = (tables() + blob_bytes(store, column), store.writer.lock().last);
+        let size = tables() + blob_bytes(store, column);
+        let last = store.writer.lock().last;
         let before = self.compacted.get(column.name());
         let is_due = before.is_none_or(|(gcn, from)| *gcn < last && *from <= pass.now);
         if !is_due || size < pass.small || tables() > pass.room {
@@ -104,7 +105,8 @@ impl DatabaseCollector {
     /// Starts a round if half of the blob bytes are garbage, or a quarter at rest.
     fn plan_round(&mut self, store: &RocksStore, pass: &Pass) {
         let upto = store.writer.lock().last;
-        let (all, garbage) = (blob_bytes(store, Column::Chunk), blob_garbage(store));
+        let all = blob_bytes(store, Column::Chunk);
+        let garbage = blob_garbage(store);
         self.left = self.left.min(garbage);
         let min = if pass.is_at_rest { pass.small.max(all / 4) } else { pass.large.max(all / 2) };
         if garbage - self.left >= min {
@@ -157,7 +159,8 @@ fn rewrite_blob(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>, ReadE
     if !writer.chunks.contains(key) {
         return Ok(None);
     }
-    let (place, name) = (StoredItem::Chunk(*key), keys::chunk(key));
+    let place = StoredItem::Chunk(*key);
+    let name = keys::chunk(key);
     let value = required_value(place, Column::Chunk, store.db.get(Column::Chunk, &name))?;
     if (value.len() as u64) < BLOB_BYTES_MIN {
         return Ok(None);

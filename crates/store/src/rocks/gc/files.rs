@@ -115,7 +115,8 @@ fn move_chunks(
     pass: &Pass,
     done: &mut GcReport,
 ) -> Result<(), StoreError> {
-    let (mut copies, mut switched) = (Vec::new(), done.bytes);
+    let mut copies = Vec::new();
+    let mut switched = done.bytes;
     for key in keys {
         if done.bytes >= pass.budget {
             break;

@@ -59,7 +59,8 @@ impl Verification {
         let mut skipped = Vec::new();
         for parameter in parameters.as_array_mut().context("the response is not a list")? {
             let text = |field: &str| parameter[field].as_str().unwrap_or_default().to_owned();
-            let (vhost, name) = (text("vhost"), text("name"));
+            let vhost = text("vhost");
+            let name = text("name");
             let Some(uris) = parameter.pointer_mut(&format!("/value/{}", self.key)) else {
                 continue;
             };

@@ -168,8 +168,16 @@ fn assemble(
 ) -> Result<Option<Event>, ClientError> {
     let begin = |tag, consumer: &str, exchange: &str, routing_key: &str| {
         let consumer_tag = consumer.to_owned();
-        let (exchange, routing_key) = (exchange.to_owned(), routing_key.to_owned());
-        Some((Message { tag, consumer_tag, exchange, routing_key, ..Message::default() }, None))
+        Some((
+            Message {
+                tag,
+                consumer_tag,
+                exchange: exchange.to_owned(),
+                routing_key: routing_key.to_owned(),
+                ..Message::default()
+            },
+            None,
+        ))
     };
     match (frame.kind, partial.as_mut()) {
         (FrameKind::METHOD, _) => match decode_method(frame.payload)? {

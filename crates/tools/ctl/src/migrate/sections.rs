@@ -67,7 +67,8 @@ async fn has_sections(from: &Target, queue: &Queue) -> anyhow::Result<bool> {
         [&*queue.vhost, &*queue.name, r#"{"has_sections":true}"#].map(path_segment);
     let search =
         format!("/api/leveret/queues/{vhost}/{name}/browse?count=1&truncate=0&filter={filter}");
-    let (mut path, mut until) = (search.clone(), None);
+    let mut path = search.clone();
+    let mut until = None;
     while let Some(page) = from.call_optional(Method::GET, &path).await? {
         let BrowsePage::<Value> { messages, progress } = read(&page);
         if !messages.is_empty() {

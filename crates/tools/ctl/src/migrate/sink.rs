@@ -130,7 +130,8 @@ fn batch_len(
     request_bytes: usize,
     capacity: Capacity,
 ) -> anyhow::Result<usize> {
-    let (mut json_bytes, mut queue_bytes) = (0, 0);
+    let mut json_bytes = 0;
+    let mut queue_bytes = 0;
     for (n, message) in messages.iter().enumerate() {
         json_bytes += message.json_bytes();
         queue_bytes += capacity.cost(message);

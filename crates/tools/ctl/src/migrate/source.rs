@@ -126,7 +126,8 @@ impl Source {
     /// Starts consuming. `queue_info` is the queue's entry in the old broker's HTTP API.
     pub(super) fn start(&mut self, queue_info: &Queue) -> anyhow::Result<()> {
         self.prefetch = prefetch(queue_info);
-        let (is_quorum, is_used) = (queue_info.kind == "quorum", self.n_consumers > 0);
+        let is_quorum = queue_info.kind == "quorum";
+        let is_used = self.n_consumers > 0;
         let has_one_active =
             queue_info.arguments.get("x-single-active-consumer") == Some(&true.into());
         if is_quorum && is_used && has_one_active {
@@ -234,7 +235,8 @@ impl Source {
 
     fn send_gets(&mut self) -> anyhow::Result<()> {
         let get = basic::Get { queue: short_string(&self.queue), no_ack: false };
-        let (get, n) = (AMQPClass::Basic(basic::AMQPMethod::Get(get)), self.prefetch);
+        let get = AMQPClass::Basic(basic::AMQPMethod::Get(get));
+        let n = self.prefetch;
         self.connection
             .send_frames(|out, _| (0..n).for_each(|_| put_method(out, CHANNEL, &get)))?;
         self.state = State::Getting(n);

@@ -35,7 +35,9 @@ pub(super) async fn copy(
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    let (target, vhost, name) = (endpoint.trust, &*queue.vhost, &*queue.name);
+    let target = endpoint.trust;
+    let vhost = &*queue.vhost;
+    let name = &*queue.name;
     let Some(end) = reader::find_end(endpoint, name, interrupt)? else { return Ok(()) };
     let sink = Sink::open(target, vhost, name).await?;
     ensure!(sink.is_stream(), "the queue of this name at the target is not a stream; delete it");
@@ -109,7 +111,8 @@ fn fill_batch(
     next: &mut Option<(u64, Message)>,
     position: u64,
 ) -> anyhow::Result<Vec<Message>> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while bytes < BATCH_BYTES
         && batch.len() < BATCH_MESSAGES
         && let Some((offset, mut message)) = next.take()

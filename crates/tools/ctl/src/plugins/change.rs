@@ -45,7 +45,8 @@ impl Change {
             }
             error.context("the plugins are unchanged")
         })?;
-        let (before, after) = (with_dependencies(&before), with_dependencies(&after));
+        let before = with_dependencies(&before);
+        let after = with_dependencies(&after);
         let mut lines = self.report(&before, &after, outcome.as_ref(), options);
         lines.extend(outcome.iter().flat_map(listener_notes));
         lines.extend(self.notes(outcome.as_ref()));
@@ -100,8 +101,10 @@ impl Change {
         outcome: Option<&PluginOutcome>,
         options: &Options,
     ) -> Vec<String> {
-        let (node, mut lines) = (options.node(), Vec::new());
-        let (mut added, mut removed) = (after - before, before - after);
+        let node = options.node();
+        let mut lines = Vec::new();
+        let mut added = after - before;
+        let mut removed = before - after;
         if let Some(outcome) = outcome {
             added.extend(outcome.opened.iter().map(|listener| listener.plugin.clone()));
             removed.extend(outcome.closed.iter().map(|listener| listener.plugin.clone()));

@@ -58,7 +58,8 @@ impl ListOptions {
         }
         let width = plugins.iter().map(|plugin| plugin.name.len()).max().unwrap_or_default();
         for plugin in &plugins {
-            let (name, version) = (&plugin.name, plugin.version());
+            let name = &plugin.name;
+            let version = plugin.version();
             let running = if plugin.is_running { '*' } else { ' ' };
             let marks = format!("[{}{running}]", plugin.state.0);
             if self.minimal {
@@ -87,7 +88,8 @@ impl ListOptions {
         } else {
             &enabled.all | &built_in()
         };
-        let (mut plugins, running) = (Vec::new(), enabled.running());
+        let mut plugins = Vec::new();
+        let running = enabled.running();
         for name in names {
             let state = if enabled.explicit.contains(&name) {
                 ('E', "enabled")

@@ -51,8 +51,8 @@ impl Snapshot {
     ) -> Self {
         let page: Page<Value> = read(page);
         let rows = page.items.iter().map(|item| list.cells(item)).collect();
-        let (overview, node) =
-            (read(&printable(overview)), node.is_object().then(|| read(&printable(node))));
+        let overview = read(&printable(overview));
+        let node = node.is_object().then(|| read(&printable(node)));
         Self { overview, node, list, sort, rows, total: page.filtered_count, missing: None }
     }
 

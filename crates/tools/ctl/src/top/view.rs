@@ -30,12 +30,14 @@ impl View {
     }
 
     pub(super) fn render(&self, frame: &mut Frame<'_>) {
-        let (snapshot, area) = (&self.snapshot, frame.area());
+        let snapshot = &self.snapshot;
+        let area = frame.area();
         let paragraph = |text: &str, style: Style| {
             let lines = wrap_words(text, area.width.into());
             lines.into_iter().map(|line| Line::styled(line, style)).collect::<Vec<_>>()
         };
-        let (bold, alert) = (Style::new().bold(), Style::new().bold().red());
+        let bold = Style::new().bold();
+        let alert = Style::new().bold().red();
         let figures = if self.problem.is_some() { Style::new().dim() } else { Style::new() };
         let problem = self.problem.as_ref().map(|it| format!("NOT CURRENT, retrying: {it}"));
         let mut summary = paragraph(&snapshot.title(), bold);
@@ -61,7 +63,8 @@ impl View {
 fn table(snapshot: &Snapshot, area: Rect) -> (Table<'static>, usize) {
     let mut room = usize::from(area.height.saturating_sub(1));
     let candidates = &snapshot.rows[..snapshot.rows.len().min(room)];
-    let (headers, n_text) = (snapshot.list.headers(), snapshot.list.n_text_columns());
+    let headers = snapshot.list.headers();
+    let n_text = snapshot.list.n_text_columns();
     let (widths, gap) = column_widths(&headers, candidates, n_text, area.width.into());
     let row = |cells: [&str; 6]| {
         let cell = |(at, (text, width)): (usize, (&str, &usize))| {
@@ -122,7 +125,9 @@ fn column_widths(
 /// Splits text into lines of at most `columns`, between any two graphemes. Unlike ratatui's
 /// paragraphs, this keeps every space of a name and tells the height in advance.
 fn wrap(text: &str, columns: usize) -> Vec<String> {
-    let (mut lines, mut line, mut used) = (Vec::new(), String::new(), 0);
+    let mut lines = Vec::new();
+    let mut line = String::new();
+    let mut used = 0;
     for grapheme in Span::raw(text).styled_graphemes(Style::new()) {
         let needed = width(grapheme.symbol);
         if used + needed > columns && used > 0 {

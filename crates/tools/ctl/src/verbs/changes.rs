@@ -150,7 +150,8 @@ async fn send(
     queue: &str,
     request: &QueueChangeRequest,
 ) -> anyhow::Result<QueueChangeReport> {
-    let (path, body) = (queue_path(options, queue), to_json(request));
+    let path = queue_path(options, queue);
+    let body = to_json(request);
     let report: QueueChangeReport =
         read(&options.target.call(Method::PATCH, &path, Some(&body)).await?);
     anyhow::ensure!(!report.kind.is_empty(), "the broker did not report the change");

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 pub(super) async fn ping(options: &Options) -> anyhow::Result<()> {
-    let (node, timeout_ms) = (options.node_name().await?, options.timeout.saturating_mul(1000));
+    let node = options.node_name().await?;
+    let timeout_ms = options.timeout.saturating_mul(1000);
     options.print_info(&format!(
         "Will ping {node}. This only checks if the OS process is running. Timeout: {timeout_ms} ms."
     ));
@@ -166,7 +167,8 @@ pub(super) async fn alarms(options: &Options) -> anyhow::Result<()> {
         let selected = alarms.iter().filter(|alarm| (alarm.node == node) == is_local);
         selected.map(status::alarm_line).collect::<Vec<_>>()
     };
-    let (local, global) = (lines(true), lines(false));
+    let local = lines(true);
+    let global = lines(false);
     if alarms.is_empty() {
         options.print_result(&no_alarms(&node), json!({"node": node, "alarms": []}));
     } else if options.is_json() {

@@ -263,7 +263,8 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
 pub(super) fn template() -> String {
     let verbs = Verb::augment_subcommands(Command::new("ctl"));
     let styles = Styles::default();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let mut out = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
     for (topic, names) in VERB_GROUPS {
         let _ = writeln!(out, "{header}{topic}:{header:#}");

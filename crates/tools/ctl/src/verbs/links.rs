@@ -168,7 +168,8 @@ async fn delete_shovel(options: &Options, name: &str, force: bool) -> anyhow::Re
 
 /// Sets a parameter to its own value, which gives it an owner.
 async fn start(options: &Options, component: &str, name: &str) -> anyhow::Result<()> {
-    let (kind, vhost) = (component.replace('-', " "), &options.vhost);
+    let kind = component.replace('-', " ");
+    let vhost = &options.vhost;
     options.print_info(&format!("Starting {kind} {name} in vhost {vhost}"));
     let (path, value) = read_parameter(options, component, name).await?;
     put(path, &ValueRequest { value }).send(options).await.map(drop)
@@ -189,7 +190,8 @@ async fn read_parameter(
 
 // rabbitmq: a missing shovel or link has the exit code 69
 fn not_found(options: &Options, component: &str, name: &str) -> anyhow::Error {
-    let (kind, vhost) = (component.replace('-', " "), &options.vhost);
+    let kind = component.replace('-', " ");
+    let vhost = &options.vhost;
     Failure::unavailable(format!("{kind} '{name}' was not found in virtual host '{vhost}'")).into()
 }
 

@@ -126,7 +126,8 @@ fn is_voter_of_two(nodes: &Value, name: &str) -> bool {
 
 /// Waits until a health check passes, and prints each new reason why it does not.
 async fn await_check(options: &Options, check: &str) {
-    let (path, mut printed) = (format!("/api/health/checks/{check}"), String::new());
+    let path = format!("/api/health/checks/{check}");
+    let mut printed = String::new();
     while let Err(error) = options.target.get(&path).await {
         let reason = format!("Waiting: {error}");
         if reason != printed {

@@ -146,7 +146,8 @@ impl FindMessageArgs {
     async fn run(&self, options: &Options) -> anyhow::Result<()> {
         let Self { id, count } = self;
         options.print_info(&format!("Searching vhost {} for message {id} ...", options.vhost));
-        let (vhost, id) = (path_segment(&options.vhost), path_segment(id));
+        let vhost = path_segment(&options.vhost);
+        let id = path_segment(id);
         let path = format!("/api/leveret/messages/{vhost}/{id}");
         let mut search = MessageSearch::default();
         let steps = async {
@@ -188,14 +189,16 @@ fn print_search(options: &Options, search: &MessageSearch) {
         group.messages.iter().map(move |message| {
             let mut row = drop_row(group, message);
             let publisher = row["publisher"].as_str().map(|it| format!(", published by {it}"));
-            let (reason, time) = (&group.reason, time(message.time));
+            let reason = &group.reason;
+            let time = time(message.time);
             row["detail"] = format!("{reason} at {time}{}", publisher.unwrap_or_default()).into();
             row["state"] = "dropped".into();
             row
         })
     });
     let rows = Vec::from_iter(search.found.iter().map(found_row).chain(dropped));
-    let (n_rows, n_messages) = (rows.len(), search.messages_searched);
+    let n_rows = rows.len();
+    let n_messages = search.messages_searched;
     options.print_table(&Table::from_json(&rows.into(), &FOUND_COLUMNS));
     search.unsearched.iter().for_each(|part| print_note(&part.explanation));
     if n_rows == 0 {
@@ -223,7 +226,8 @@ impl ListDropsArgs {
         let Self { queue, exchange, reason, count } = self;
         options.print_info(&format!("Listing dropped messages in vhost {} ...", options.vhost));
         let filter = query([("queue", queue), ("exchange", exchange), ("reason", reason)]);
-        let (vhost, n_groups) = (path_segment(&options.vhost), LISTED_MAX / count);
+        let vhost = path_segment(&options.vhost);
+        let n_groups = LISTED_MAX / count;
         let path =
             format!("/api/leveret/drops/{vhost}?groups={n_groups}&messages={count}&{filter}");
         let drops: RecentDrops = options.target.read(&path).await?;
@@ -286,8 +290,8 @@ impl TestRouteArgs {
         }
         let message =
             query([("routing_key", routing_key), ("headers", headers), ("properties", properties)]);
-        let (vhost, exchange) =
-            (path_segment(&options.vhost), path_segment(exchange_label(exchange)));
+        let vhost = path_segment(&options.vhost);
+        let exchange = path_segment(exchange_label(exchange));
         let path = format!("/api/leveret/exchanges/{vhost}/{exchange}/route?{message}");
         let test: RouteTest = options.target.read(&path).await?;
         if options.formatter == Format::Json {

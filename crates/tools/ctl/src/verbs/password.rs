@@ -13,7 +13,8 @@ use std::io::{self, Write as _};
 
 /// Prints the hash of a password. Unlike rabbitmqctl, never prints the password.
 pub(super) async fn print_hash(options: &Options, given: Option<&str>) -> anyhow::Result<()> {
-    let (target, password) = (&options.target, password_or_stdin(given)?);
+    let target = &options.target;
+    let password = password_or_stdin(given)?;
     let hash = if !target.is_url()
         && let Some(hasher) = options.hasher
     {

@@ -90,7 +90,8 @@ pub(super) struct PolicyArgs {
 
 impl PolicyVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let vhost = &options.vhost;
+        let v = path_segment(&options.vhost);
         let (message, requests) = match self {
             Self::SetVhostLimits { definition } => (
                 format!("Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ..."),
@@ -188,8 +189,8 @@ impl PolicyArgs {
 /// Builds the requests that replace all limits of a vhost. Removals come last, so that a refused
 /// definition lifts no limit.
 fn vhost_limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Request>> {
-    let (mut requests, given) =
-        (limits(definition, base_path, &VHOST_LIMITS)?, parse_json("definition", definition)?);
+    let mut requests = limits(definition, base_path, &VHOST_LIMITS)?;
+    let given = parse_json("definition", definition)?;
     let others = VHOST_LIMITS.into_iter().filter(|name| given.get(name).is_none());
     requests.extend(others.map(|name| delete(format!("{base_path}/{name}"))));
     Ok(requests)

@@ -30,7 +30,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let name = path.display();
     let file = MessageFile::open(path).with_context(|| format!("cannot read {name}"))?;
-    let (mut has_cc, mut has_sections) = (false, false);
+    let mut has_cc = false;
+    let mut has_sections = false;
     for (line, message) in file.messages()? {
         let failed = || format!("line {line} of {name} is invalid; nothing was published");
         let message = message.with_context(failed)?;
@@ -141,7 +142,8 @@ impl TargetQueue<'_> {
 
     /// Stores messages without routing them, with the address that a publish would give them.
     async fn put(&self, messages: &[SavedMessage]) -> anyhow::Result<Imported> {
-        let (vhost, queue) = (path_segment(&self.options.vhost), path_segment(self.name));
+        let vhost = path_segment(&self.options.vhost);
+        let queue = path_segment(self.name);
         let entry = |message: &SavedMessage| ImportedMessage {
             exchange: String::new(),
             routing_key: self.name.to_owned(),

@@ -199,7 +199,8 @@ fn n_changed(job: &Redrive) -> u64 {
 
 /// Shows the result of a dry run, and fails unless the user agrees to it on the terminal.
 async fn confirm(count: &Redrive, has_terminal: bool) -> anyhow::Result<()> {
-    let (verb, n) = (if count.action == DELETE { "delete" } else { "move" }, n_changed(count));
+    let verb = if count.action == DELETE { "delete" } else { "move" };
+    let n = n_changed(count);
     let subject =
         format!("{verb} {n} messages from queue '{}' in vhost '{}'", count.queue, count.vhost);
     if !has_terminal {

@@ -161,7 +161,8 @@ impl ReplicaVerb {
     }
 
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let vhost = &options.vhost;
+        let v = path_segment(&options.vhost);
         let action = |queue: &str, action: &str| {
             let path = format!("/api/queues/{v}/{}/actions", path_segment(queue));
             post(path, &ActionRequest { action: action.to_owned() })
@@ -250,7 +251,8 @@ async fn print_replicas(options: &Options, name: &str, kind: &str) -> anyhow::Re
         let text = format!("'{name}' is not a {kind} queue: its type is {:?}", queue.kind);
         return Err(Failure::usage(text).into());
     }
-    let (noun, node) = (if kind == "stream" { kind } else { "queue" }, options.node_name().await?);
+    let noun = if kind == "stream" { kind } else { "queue" };
+    let node = options.node_name().await?;
     options.print_info(&format!("Status of {noun} {name} on node {node} ..."));
     let table = if kind == "quorum" {
         let replicas = options.target.get(&format!("/api/queues/quorum/{place}/status")).await?;
@@ -315,7 +317,8 @@ async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::
     loop {
         let queue: Queue = options.target.read(&path).await?;
         let count = |nodes: Option<Vec<String>>| nodes.unwrap_or_default().len();
-        let (ready, all) = (count(queue.synchronised_slave_nodes), count(queue.slave_nodes));
+        let ready = count(queue.synchronised_slave_nodes);
+        let all = count(queue.slave_nodes);
         progress.set_count(ready as u64, all as u64);
         if ready >= all {
             return Ok(());

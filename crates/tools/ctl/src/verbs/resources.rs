@@ -139,7 +139,8 @@ pub(super) enum ResourceVerb {
 
 impl ResourceVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let vhost = &options.vhost;
+        let v = path_segment(&options.vhost);
         let (message, requests) = match self {
             Self::AddVhost { name, description, tags, default_queue_type } => {
                 let body = metadata([description, tags, default_queue_type]);
@@ -217,7 +218,8 @@ impl ResourceVerb {
 
     /// A plain PUT would create a missing vhost, and reset the metadata of an existing one.
     async fn set_tracing(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, is_on) = (&options.vhost, matches!(self, Self::TraceOn));
+        let vhost = &options.vhost;
+        let is_on = matches!(self, Self::TraceOn);
         let (action, state) =
             if is_on { ("Starting", "enabled") } else { ("Stopping", "disabled") };
         let message = format!("{action} tracing for vhost \"{vhost}\" ...");
@@ -285,7 +287,8 @@ async fn update_vhost(
 }
 
 async fn restart_vhost(options: &Options) -> anyhow::Result<()> {
-    let (vhost, node) = (&options.vhost, node_name(&options.target).await?);
+    let vhost = &options.vhost;
+    let node = node_name(&options.target).await?;
     options.print_info(&format!("Trying to restart vhost '{vhost}' on node '{node}' ..."));
     let path = format!("/api/vhosts/{}/start/{}", path_segment(vhost), path_segment(&node));
     options.target.call(Method::POST, &path, Some(&json!({}))).await?;

@@ -83,7 +83,8 @@ fn link_rows(session: &Amqp10Session) -> Vec<Value> {
         link["address"] = address.into();
         link
     };
-    let (incoming, outgoing) = (session.incoming_links.iter(), session.outgoing_links.iter());
+    let incoming = session.incoming_links.iter();
+    let outgoing = session.outgoing_links.iter();
     let senders = incoming.map(|it| row(to_json(it), "sender", it.target_address.as_deref()));
     let receivers = outgoing.map(|it| row(to_json(it), "receiver", it.source_address.as_deref()));
     let mut rows: Vec<Value> = senders.chain(receivers).collect();

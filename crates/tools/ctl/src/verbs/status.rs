@@ -151,7 +151,8 @@ impl Status {
     }
 
     fn total_lines(&self) -> Vec<String> {
-        let (objects, queued) = (&self.overview.object_totals, &self.overview.queue_totals);
+        let objects = &self.overview.object_totals;
+        let queued = &self.overview.queue_totals;
         fields(&[
             ("Connection count", &objects.connections),
             ("Queue count", &objects.queues),

@@ -142,7 +142,8 @@ impl StreamVerb {
                     let text = format!("the stream has no publisher '{reference}'");
                     return Err(Failure::bad_data(text).into());
                 }
-                let (stream, reference) = (stream_path(options, stream), path_segment(reference));
+                let stream = stream_path(options, stream);
+                let reference = path_segment(reference);
                 delete(format!("{stream}/writers/{reference}")).send(options).await?;
             }
             Self::TruncateStream(args) => args.run(options).await?,
@@ -170,7 +171,8 @@ impl AddArgs {
             arguments: Some(Object::from_iter(given.map(|(key, value)| (key.to_owned(), value)))),
         };
         options.print_info("Adding a super stream...");
-        let (vhost, name) = (path_segment(&options.vhost), path_segment(&self.name));
+        let vhost = path_segment(&options.vhost);
+        let name = path_segment(&self.name);
         put(format!("/api/stream/super-streams/{vhost}/{name}"), &request).send(options).await?;
         options.print_result(&format!("Super stream {} has been created", self.name), Value::Null);
         Ok(())
@@ -195,7 +197,8 @@ impl GroupArgs {
             Some(name) => partitions(options, name).await?,
             None => Vec::from_iter(self.stream.clone()),
         };
-        let (reference, mut streams) = (&self.reference, Vec::new());
+        let reference = &self.reference;
+        let mut streams = Vec::new();
         for stream in all {
             let groups = read_stream(options, &stream).await?.groups;
             let group = groups.iter().find(|group| group.name == *reference);

@@ -123,7 +123,8 @@ pub(super) enum UserVerb {
 
 impl UserVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let vhost = &options.vhost;
+        let v = path_segment(&options.vhost);
         let (message, requests) = match self {
             Self::AddUser { user, password, hashed } => {
                 return add(options, user, password.as_deref(), *hashed).await;

@@ -180,7 +180,8 @@ async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> an
         let n = (count - messages.len()).min(PAGE_MESSAGES_MAX);
         messages.extend(pages.next_messages(&format!("count={n}{truncate}")).await?);
     }
-    let (options, next) = (pages.options, pages.from.take());
+    let options = pages.options;
+    let next = pages.from.take();
     drop(pages);
     if options.formatter == Format::Json {
         print_json(&Value::Array(messages).to_string());
@@ -207,7 +208,8 @@ fn show_decoded_body(message: &mut Value) {
 }
 
 async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {
-    let (mut groups, mut n_other) = (BTreeMap::<_, SummaryGroup>::new(), 0);
+    let mut groups = BTreeMap::<_, SummaryGroup>::new();
+    let mut n_other = 0;
     while !pages.is_done {
         let page: Summary = read(&pages.next("").await?);
         n_other += page.other;

@@ -63,7 +63,8 @@ pub(super) fn read(document: &Document, objects: &Objects<'_>, report: &mut Repo
         container.deployment.volumes.push("/var/lib/rabbitmq/mnesia".into());
     }
     let set = at(spec, "override.statefulSet.spec");
-    let (pod, claims) = (at(set, "template.spec"), items(&set["volumeClaimTemplates"]));
+    let pod = at(set, "template.spec");
+    let claims = items(&set["volumeClaimTemplates"]);
     let own = items(&pod["containers"]).iter().find(|it| it["name"] == "rabbitmq");
     pod::add(&mut container, (pod, own.unwrap_or(&Value::Null)), claims, objects, report);
     container

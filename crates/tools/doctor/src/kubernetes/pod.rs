@@ -98,7 +98,8 @@ impl Reader<'_> {
 
     /// Adds an entry of `env`.
     fn add_variable(&mut self, entry: &Value) {
-        let (name, from) = (text_at(entry, "name"), &entry["valueFrom"]);
+        let name = text_at(entry, "name");
+        let from = &entry["valueFrom"];
         let references = [("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")];
         let reference = references.iter().find_map(|(key, kind)| Some((from.get(key)?, *kind)));
         let value = if let Some((reference, kind)) = reference {
@@ -123,7 +124,8 @@ impl Reader<'_> {
     }
 
     fn add_mount(&mut self, mount: &Value, volume: Option<&Value>, is_claimed: bool) {
-        let (target, part) = (text_at(mount, "mountPath"), text_at(mount, "subPath"));
+        let target = text_at(mount, "mountPath");
+        let part = text_at(mount, "subPath");
         self.container.add_mount_point(target);
         let is_kept = |volume: &Value| TRANSIENT.iter().all(|kind| volume.get(kind).is_none());
         if is_claimed || volume.is_some_and(is_kept) {
@@ -201,7 +203,8 @@ impl Reader<'_> {
 /// Replaces `$(NAME)` with an earlier variable, and `$$` with `$`. An unknown name stays. The
 /// expansion ends at [`VALUE_BYTES_MAX`].
 fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
-    let (mut result, mut rest) = (String::new(), text);
+    let mut result = String::new();
+    let mut rest = text;
     while result.len() <= VALUE_BYTES_MAX
         && let Some((before, after)) = rest.split_once('$')
     {

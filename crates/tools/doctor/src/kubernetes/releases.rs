@@ -29,7 +29,8 @@ pub(super) struct Release<'a> {
 
 /// Returns the releases that a document describes.
 pub(super) fn read<'a>(document: &Document, objects: Objects<'a>) -> Vec<Release<'a>> {
-    let (root, directory) = (&document.root, directory_of(&document.file));
+    let root = &document.root;
+    let directory = directory_of(&document.file);
     let spec = &root["spec"];
     match document.kind() {
         "HelmRelease" => vec![flux(document, objects)],
@@ -65,7 +66,8 @@ fn flux<'a>(document: &Document, objects: Objects<'a>) -> Release<'a> {
     release
         .note_unread(spec, &["chart.spec.valuesFile", "chart.spec.valuesFiles", "postRenderers"]);
     if let Some(reference) = spec.get("chartRef") {
-        let (kind, name) = (text_at(reference, "kind"), text_at(reference, "name"));
+        let kind = text_at(reference, "kind");
+        let name = text_at(reference, "name");
         if let Some(source) = objects.in_any_namespace(kind, name) {
             let spec = &source.root["spec"];
             release.chart = [text_at(spec, "url"), text_at(spec, "chart")].concat();
@@ -94,7 +96,8 @@ fn argo<'a>(spec: &Value, objects: Objects<'a>) -> Vec<Release<'a>> {
 }
 
 fn argo_source<'a>(source: &Value, objects: Objects<'a>) -> Release<'a> {
-    let (url, directory) = (text_at(source, "repoURL"), text_at(source, "path"));
+    let url = text_at(source, "repoURL");
+    let directory = text_at(source, "path");
     let mut release = match text_at(source, "chart") {
         "" if url.starts_with("oci://") => Release::new(url, objects),
         "" => Release { is_local: true, ..Release::new(directory, objects) },
@@ -182,7 +185,8 @@ impl<'a> Release<'a> {
 
     /// Adds an entry of Flux's `valuesFrom`.
     fn add_flux(&mut self, source: &Value) {
-        let (kind, name) = (text_at(source, "kind"), text_at(source, "name"));
+        let kind = text_at(source, "kind");
+        let name = text_at(source, "name");
         let key = source["valuesKey"].as_str().unwrap_or("values.yaml");
         let origin = format!("{key} of {kind} {name}");
         let Some(bytes) = self.objects.data(kind, name).and_then(|mut data| data.remove(key))

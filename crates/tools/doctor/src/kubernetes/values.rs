@@ -79,7 +79,8 @@ pub(super) fn of_releases(
 ) -> Vec<Container> {
     let mut containers = Vec::new();
     for release in releases::read(document, *objects) {
-        let (label, mut found) = (document.label(), Vec::new());
+        let label = document.label();
+        let mut found = Vec::new();
         let is_suggested = dockerfile::suggests_broker(&release.chart);
         if !release.is_local && dockerfile::is_broker(&release.chart) {
             found.push((label.clone(), release.values));

@@ -28,7 +28,8 @@ pub(crate) fn run(
     let plan = &run.plan;
     let mut connection = Connection::open(plan, &format!("leveret perf consumer {index}"), buffer)?;
     let addresses: Vec<_> = plan.consumer_queues(index).iter().map(|it| address("", it)).collect();
-    let (role, is_presettled) = (Role::Receiver, plan.ack_every == 0);
+    let role = Role::Receiver;
+    let is_presettled = plan.ack_every == 0;
     connection.attach(&addresses, LinkOptions { role, is_presettled, ..LinkOptions::default() })?;
     let _ = events.send(Event::Ready);
     // With a backlog, the first consumer would get a head start on the others and on the clock.
@@ -78,7 +79,8 @@ impl Consumer<'_> {
             self.acks.end_batch();
             return Ok(());
         }
-        let (run, now_ns) = (self.run, self.run.clock.now_ns());
+        let run = self.run;
+        let now_ns = self.run.clock.now_ns();
         let measure_from_ns = run.measure_from_ns.load(Relaxed);
         let mut latency = self.state.latency.lock();
         self.connection.receive(|event| {

@@ -28,7 +28,8 @@ pub(crate) fn run(
     let mut connection = Connection::open(plan, &format!("leveret perf producer {index}"), buffer)?;
     let keys = plan.producer_routing_keys(index);
     let addresses: Vec<_> = keys.iter().map(|key| address(&plan.exchange, key)).collect();
-    let (role, is_presettled) = (Role::Sender, plan.confirms == 0);
+    let role = Role::Sender;
+    let is_presettled = plan.confirms == 0;
     connection.attach(&addresses, LinkOptions { role, is_presettled, ..LinkOptions::default() })?;
     let mut producer = Producer {
         run,
@@ -64,7 +65,8 @@ struct Producer<'r> {
 
 impl Producer<'_> {
     fn publish(&mut self) -> Result<(), PerfError> {
-        let (run, n_wanted) = (self.run, self.run.plan.messages.unwrap_or(u64::MAX));
+        let run = self.run;
+        let n_wanted = self.run.plan.messages.unwrap_or(u64::MAX);
         while !run.producing_stopped() && self.n_sent < n_wanted {
             let has_written = self.write_batch(n_wanted);
             self.connection.flush(|| !run.producing_stopped())?;
@@ -88,11 +90,13 @@ impl Producer<'_> {
     /// Buffers frames of the messages before number `end`, and returns whether there were any. Only
     /// the first new message is timed.
     fn write_batch(&mut self, end: u64) -> bool {
-        let (plan, first) = (&self.run.plan, self.n_begun);
+        let plan = &self.run.plan;
+        let first = self.n_begun;
         let mut window = self.state.window.lock();
         let end = if plan.confirms > 0 { end.min(first + window.capacity()) } else { end };
         let Connection { session, out, .. } = &mut self.connection;
-        let (now_ns, start) = (self.run.clock.now_ns(), out.len());
+        let now_ns = self.run.clock.now_ns();
+        let start = out.len();
         while self.n_sent < end && out.len() - start < self.batch_bytes {
             let link = self.n_sent as usize % self.n_links;
             if !session.can_send(link) {
@@ -122,7 +126,8 @@ impl Producer<'_> {
     /// Reads once, and counts the outcomes.
     fn read(&mut self) -> Result<(), PerfError> {
         let has_read = self.connection.fill()?;
-        let (state, now_ns) = (self.state, self.run.clock.now_ns());
+        let state = self.state;
+        let now_ns = self.run.clock.now_ns();
         let measure_from_ns = self.run.measure_from_ns.load(Relaxed);
         let (mut window, mut latency) = (state.window.lock(), state.response_latency.lock());
         self.connection.receive(|event| {
@@ -143,10 +148,13 @@ impl Producer<'_> {
 
 /// Encodes as many different messages as fit into `target` bytes, and at least one.
 fn encode_messages(plan: &RunPlan, seed: u64, target: usize) -> Vec<Vec<u8>> {
-    let (mut bodies, mut random) = (Bodies::new(plan.size, seed), StdRng::seed_from_u64(!seed));
+    let mut bodies = Bodies::new(plan.size, seed);
+    let mut random = StdRng::seed_from_u64(!seed);
     let mut new_id = || format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
     let encode = |_| {
-        let (id, trace_id, mut message) = (new_id(), new_id(), Vec::new());
+        let id = new_id();
+        let trace_id = new_id();
+        let mut message = Vec::new();
         let headers = MapBuf::new(|map| {
             map.string_entry("trace-id", trace_id.as_str());
             map.string_entry("tenant", "example");
@@ -157,7 +165,8 @@ fn encode_messages(plan: &RunPlan, seed: u64, target: usize) -> Vec<Vec<u8>> {
         let header = Header { durable: plan.persistent, first_acquirer: true, ..Header::default() };
         let mut head = Head { header, ..Head::default() };
         if plan.properties {
-            let (message_id, content_type) = (id.as_str().into(), Some("application/octet-stream"));
+            let message_id = id.as_str().into();
+            let content_type = Some("application/octet-stream");
             head.properties = Properties { message_id, content_type, ..Properties::default() };
             head.application_properties = headers.view();
         }

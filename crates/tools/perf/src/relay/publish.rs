@@ -254,7 +254,9 @@ impl<'a> Run<'a> {
         sink: &Sink,
         pending: &mut Pending,
     ) {
-        let (mut bodies, mut tag, mut left) = (bodies.peekable(), self.first_tag, n);
+        let mut bodies = bodies.peekable();
+        let mut tag = self.first_tag;
+        let mut left = n;
         while let Some(body) = bodies.peek() {
             let len = self.head.len() + body.len();
             let space = pending.reserve(left, len);

@@ -25,7 +25,9 @@ pub(crate) fn serve(
     link.consume(&plan.consumer_queues(index), plan.prefetch, plan.ack_every == 0)?;
     let _ = events.send(Event::Ready);
     let frame_max = link.frame_max;
-    let (mut scratch, mut replying, mut received) = (Vec::new(), false, 0);
+    let mut scratch = Vec::new();
+    let mut replying = false;
+    let mut received = 0;
     while !run.consuming_stopped() {
         let before = received;
         link.receive_frame(|part, output| {

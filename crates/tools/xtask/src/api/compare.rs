@@ -12,7 +12,8 @@ pub(super) fn breaks(old: &Surface, new: &Surface) -> Vec<String> {
         match new.items.get(path) {
             None if is_in(was, new) => problems.push(format!("{path} is removed or hidden")),
             Some(is) if !accepts_callers(was, is, new) => {
-                let (was, is) = (signature(was), signature(is));
+                let was = signature(was);
+                let is = signature(is);
                 problems.push(format!("{path} changed from `{was}` to `{is}`"));
             }
             _ => {}

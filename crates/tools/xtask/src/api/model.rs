@@ -181,7 +181,8 @@ impl Model {
         let mut all = std::mem::take(&mut self.items);
         let listed: HashMap<u64, bool> =
             all.iter().map(|(&id, item)| (id, !is_private(item))).collect();
-        let (mut pending, mut mentioned) = (vec![ROOT], HashSet::new());
+        let mut pending = vec![ROOT];
+        let mut mentioned = HashSet::new();
         while let Some(id) = pending.pop() {
             let Some(mut item) = all.remove(&id) else { continue };
             // A private field rules out struct literals, so it stays, but its type does not.

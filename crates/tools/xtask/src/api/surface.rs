@@ -139,7 +139,8 @@ fn implementation(types: Types<'_>, item: &Value) -> Option<String> {
         return None;
     }
     let types = Types { self_type: &block["for"], ..types };
-    let (trait_, type_) = (types.path(&block["trait"]), types.write(&block["for"]));
+    let trait_ = types.path(&block["trait"]);
+    let type_ = types.write(&block["for"]);
     (!COMPILER_TRAITS.contains(&trait_.as_str())).then(|| format!("{trait_} for {type_}"))
 }
 

@@ -87,7 +87,8 @@ impl Spread {
 
 impl Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, last) = (self.0.first(), self.0.last());
+        let first = self.0.first();
+        let last = self.0.last();
         let (Some(first), Some(last)) = (first, last) else { return f.write_str("-") };
         write!(f, "{:.2} ({first:.2} to {last:.2})", self.median())
     }

@@ -144,8 +144,8 @@ impl Runner {
                 self.timed(load, self.against.as_deref().context("this row needs --against")?)?
             }
             Baseline::RawLog(load) => {
-                let (dir, load) =
-                    (self.dir.display().to_string(), load.split(' ').collect::<Vec<_>>());
+                let dir = self.dir.display().to_string();
+                let load = load.split(' ').collect::<Vec<_>>();
                 self.perf(&load, &["--raw-log", &dir, "--duration", &self.seconds()])?
             }
         };
@@ -185,7 +185,8 @@ impl Runner {
 
     /// Fills a queue, then drains it. Returns the drain rate in messages per second.
     fn drain(&self, load: Load, messages: u64, uri: &str) -> anyhow::Result<f64> {
-        let (n, queue) = (messages.to_string(), "leveret-bench-drain");
+        let n = messages.to_string();
+        let queue = "leveret-bench-drain";
         let load: Vec<&str> = load.split(' ').collect();
         let both = ["--uri", uri, "--queue", queue, "--messages", &n, "--duration", DRAIN_LIMIT];
         let filled = self.perf(&[&load[..], &["--consumers", "0", "--keep"]].concat(), &both)?;
@@ -209,7 +210,8 @@ impl Runner {
             .context("cannot start leveret perf")?;
         let load = KillOnDrop(child);
         thread::sleep(SETTLE);
-        let (resident, file_backed) = (broker.memory("VmRSS")?, broker.memory("RssFile")?);
+        let resident = broker.memory("VmRSS")?;
+        let file_backed = broker.memory("RssFile")?;
         drop(load);
         Ok(Round::Memory(Memory { resident, file_backed }))
     }

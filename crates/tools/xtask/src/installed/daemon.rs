@@ -19,7 +19,8 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts the daemon. The inner error says why it cannot run on this machine.
     pub(super) fn start(scratch: &Path) -> anyhow::Result<Result<Self, String>> {
-        let (log, socket) = (scratch.join("dockerd.log"), scratch.join("docker.sock"));
+        let log = scratch.join("dockerd.log");
+        let socket = scratch.join("docker.sock");
         let output = File::create(&log)?;
         // The daemon also gets SIGTERM if this process is killed.
         let mut unshare = process::command("setpriv");

@@ -13,7 +13,8 @@ use crate::{process, tidy};
 const FOLDER: &str = "crates/tools/xtask/linters";
 
 pub(super) fn run(checkout: &Checkout) -> anyhow::Result<()> {
-    let (root, folder) = (checkout.root(), checkout.root().join(FOLDER));
+    let root = checkout.root();
+    let folder = checkout.root().join(FOLDER);
     let mut paths = Vec::new();
     tidy::list_files(root, root, &mut paths)?;
     paths.sort();

@@ -83,7 +83,8 @@ impl<'a> Crate<'a> {
         let mut fields = line.split('|');
         let depth = fields.next()?.parse().ok()?;
         let mut words = fields.next()?.split(' ');
-        let (name, version) = (words.next()?, words.next()?.strip_prefix('v')?);
+        let name = words.next()?;
+        let version = words.next()?.strip_prefix('v')?;
         Some(Self { depth, name, version, licence: fields.next()? })
     }
 

@@ -94,7 +94,8 @@ impl Consumer {
 
     /// Returns the state that decides whether it gets messages, for diagnosis.
     pub(in crate::queue) fn flow(&self, active: bool) -> ConsumerFlow {
-        let (unacked, prefetch) = (self.unacked(), u32::from(self.spec.prefetch));
+        let unacked = self.unacked();
+        let prefetch = u32::from(self.spec.prefetch);
         let state = match &self.spec.channel_credit {
             _ if !active => ConsumerState::Waiting,
             _ if self.suspended => ConsumerState::Suspended,

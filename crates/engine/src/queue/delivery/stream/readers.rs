@@ -89,7 +89,8 @@ impl<'a> Readers<'a> {
     ) -> bool {
         let Some(consumer) = self.consumers.find_mut(id) else { return false };
         consumer.note_asked();
-        let (mut more, mut scanned) = (true, 0);
+        let mut more = true;
+        let mut scanned = 0;
         let has_post_filter = consumer.spec.read.filter.is_some()
             && consumer.spec.arguments.contains_key(StreamFilter::POST_FILTER_ARGUMENT);
         while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {

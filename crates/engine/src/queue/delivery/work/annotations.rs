@@ -25,7 +25,8 @@ pub(in crate::queue) fn apply(
     settings: &QueueSettings,
     now: Timestamp,
 ) -> Option<QueueOp> {
-    let (level, index) = (messages.level_mut(position.level())?, position.index());
+    let level = messages.level_mut(position.level())?;
+    let index = position.index();
     let is_dead = level.marks.as_ref().is_some_and(|marks| marks.death(index).is_some());
     if is_dead || !level.is_live(index) {
         return None;
@@ -60,7 +61,8 @@ pub(in crate::queue) fn amend(
     settings: &QueueSettings,
 ) -> Result<Option<QueueOp>, AmendError> {
     amendment.check()?;
-    let (marks, index) = (messages.marks_of(position), position.index());
+    let marks = messages.marks_of(position);
+    let index = position.index();
     let is_live = messages.level(position.level()).is_some_and(|level| level.is_live(index));
     if !is_live || marks.is_some_and(|marks| marks.death(index).is_some()) {
         return Ok(None);

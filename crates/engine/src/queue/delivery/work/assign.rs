@@ -42,7 +42,8 @@ pub(in crate::queue) fn to_sole(
 ) -> Option<Assignment> {
     let piece = level.piece(range)?;
     let first = Seq::new(level.priority, piece.start);
-    let (mut with_ack, mut without) = (Amount::default(), Amount::default());
+    let mut with_ack = Amount::default();
+    let mut without = Amount::default();
     consumers.serve_next(|consumer| {
         let fits = piece.block.fill(piece.records(), consumer.byte_room());
         let n = consumer.take_credit(fits);
@@ -71,7 +72,8 @@ pub(in crate::queue) fn to_one(
     if n > 0 {
         consumer.assign(first, n, bytes, fx);
     }
-    let (taken, none) = (Amount { n: u64::from(n), bytes }, Amount::default());
+    let taken = Amount { n: u64::from(n), bytes };
+    let none = Amount::default();
     let (unacked, in_flight) = if consumer.spec.no_ack { (none, taken) } else { (taken, none) };
     Assignment::new(first, unacked, in_flight)
 }
@@ -85,7 +87,8 @@ pub(in crate::queue) fn in_turn(
     fx: &mut Effects,
 ) -> Option<Assignment> {
     let piece = level.piece(range)?;
-    let (mut with_ack, mut without) = (Amount::default(), Amount::default());
+    let mut with_ack = Amount::default();
+    let mut without = Amount::default();
     let mut n = 0;
     while n < piece.n && consumers.several_in_turn() {
         let bytes = piece.block.body_bytes(piece.first + n..piece.first + n + 1);
@@ -132,7 +135,8 @@ pub(in crate::queue) fn next_assigned(
     }
     let next = consumer.assigned.front()?;
     let level = messages.level(next.first.level())?;
-    let (piece, counts) = (level.piece(positions(*next))?, || counts || consumer.grant().is_some());
+    let piece = level.piece(positions(*next))?;
+    let counts = || counts || consumer.grant().is_some();
     let (delivery, amount) = take::leading(level, piece, left, consumer.spec.id, counts);
     consumer.note_taken(delivery.n, amount.bytes);
     left.spend(delivery.n, amount.bytes);

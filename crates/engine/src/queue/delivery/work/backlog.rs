@@ -192,7 +192,8 @@ impl Backlog {
         fx: &mut Effects,
     ) {
         consumer.note_asked();
-        let (no_ack, counts) = (consumer.spec.no_ack, log.settings.counts_deliveries);
+        let no_ack = consumer.spec.no_ack;
+        let counts = log.settings.counts_deliveries;
         let mut done = AckRanges::new();
         while let Some((delivery, amount)) =
             assign::next_assigned(consumer, &log.messages, counts, left)
@@ -227,7 +228,8 @@ impl Backlog {
         }
         while consumers.any_in_turn() {
             consumers.serve_next(|consumer| {
-                let (id, want) = (consumer.spec.id, consumer.room());
+                let id = consumer.spec.id;
+                let want = consumer.room();
                 while let Some(head) = self.groups.expect_sessions().next(id, &log.messages) {
                     match self.deliverable_part(log, head, want, expired_by, fx) {
                         ControlFlow::Continue(()) => {}

@@ -89,7 +89,8 @@ impl Claims {
     pub(in crate::queue) fn reserve_ready(&mut self, levels: &[Level]) -> Vec<SeqRange> {
         let Some(sets) = &mut self.0 else { return Vec::new() };
         let ends = sets.by_holder.values().filter_map(RangeSet::last).map(|last| last.end);
-        let (end, mut all) = (ends.max().unwrap_or(0), Vec::new());
+        let end = ends.max().unwrap_or(0);
+        let mut all = Vec::new();
         for level in levels {
             let base = Seq::new(level.priority, 0).0;
             let ready = level.ready_ranges().map(|part| base + part.start..base + part.end);

@@ -301,7 +301,8 @@ impl WorkDelivery {
         self.settle_from_earlier_leader(log, settle, fx);
         if !reserved.is_empty() {
             // They have used no consumer's prefetch.
-            let (consumer, how) = (Some(ConsumerId::GET), settle.how);
+            let consumer = Some(ConsumerId::GET);
+            let how = settle.how;
             let parts = reserved.into_iter().map(|range| Settle { consumer, range, how });
             self.settle(log, &Vec::from_iter(parts), now, fx);
         }

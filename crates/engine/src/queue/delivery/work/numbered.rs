@@ -43,7 +43,9 @@ pub(in crate::queue) fn peek(
     now: Timestamp,
     fx: &mut Effects,
 ) -> Progress {
-    let (mut messages, mut bytes, mut n_visited) = (Vec::new(), 0, 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let mut n_visited = 0;
     let mut rest = from.saturating_sub(1);
     while messages.len() < n.min(LOOKUP_MESSAGES_MAX) as usize
         && bytes < PEEK_BYTES_MAX

@@ -73,7 +73,8 @@ impl WorkDelivery {
                 fx,
             );
         } else {
-            let (all, fresh) = (0..block.len(), expired_by(first_expiry(&block), now));
+            let all = 0..block.len();
+            let fresh = expired_by(first_expiry(&block), now);
             log.accept(block, &confirms, all, now, fx, &mut self.backlog);
             self.assign(log, fresh, fx);
         }
@@ -96,7 +97,8 @@ impl WorkDelivery {
         fx: &mut Effects,
     ) {
         let PublishBatch { block, confirms } = batch;
-        let (mut first, fresh) = (0, expired_by(first_expiry(block), now));
+        let mut first = 0;
+        let fresh = expired_by(first_expiry(block), now);
         while first < block.len() {
             let n = self.n_accepted(log, block, first).unwrap_or(block.len() - first);
             let n = if one_by_one { n.min(1) } else { n };

@@ -62,7 +62,8 @@ impl WorkDelivery {
         let overlap = |part: Range<u64>| part.start.max(range.start)..part.end.min(range.end);
         let ready: Vec<_> =
             level.ready_ranges().map(overlap).filter(|part| !part.is_empty()).collect();
-        let (mut acked, n_ready) = (AckRanges::new(), log.messages.ready().n);
+        let mut acked = AckRanges::new();
+        let n_ready = log.messages.ready().n;
         for part in ready {
             match settle.how {
                 Settlement::Ack => acked.push(log.messages.seq_range(at, &part)),

@@ -100,7 +100,8 @@ impl Parked {
         let limit = parked.memory_limit.unwrap_or(READ_AHEAD_BYTES_DEFAULT);
         let lane = wanted.iter().find_map(|(_, lane)| *lane);
         for (index, until) in marks.delayed_in(range) {
-            let (position, record) = (Seq::new(priority, index), (index - slot.first()) as u32);
+            let position = Seq::new(priority, index);
+            let record = (index - slot.first()) as u32;
             if !parked.letters.contains(position) {
                 parked.due_ahead.offer((until, position), &block, record, limit / 4 * 3);
             } else if lane.is_some_and(|lane| parked.letters.holds(lane, position)) {
@@ -164,7 +165,8 @@ impl Parked {
 impl LetterSource<'_> {
     /// Hands out the letters that were held for a target, and those that are due for a retry.
     fn send_again(&mut self, parked: &mut ParkedState, fx: &mut Effects) {
-        let (mut from, mut n_loading) = (QueueId(0), 0);
+        let mut from = QueueId(0);
+        let mut n_loading = 0;
         while n_loading < LOADS_MAX
             && let Some((lane, position)) = parked.letters.next_held(from)
         {
@@ -251,7 +253,8 @@ impl LetterSource<'_> {
         let due = parked.due.iter().take_while(|(at, _)| *at < parked.due_before);
         for &(until, position) in due.take(LOADS_MAX) {
             let Some(at) = self.messages.index_of(position.level()) else { continue };
-            let (level, index) = (&mut self.messages[at], position.index());
+            let level = &mut self.messages[at];
+            let index = position.index();
             if !level.needs_load(index) || parked.due_ahead.contains((until, position)) {
                 continue;
             }
@@ -273,7 +276,8 @@ impl LetterSource<'_> {
         lane: Option<QueueId>,
         fx: &mut Effects,
     ) -> Option<u64> {
-        let (at, index) = (self.messages.index_of(position.level())?, position.index());
+        let at = self.messages.index_of(position.level())?;
+        let index = position.index();
         if self.letter_flow.wants_grant() {
             return None;
         }
@@ -299,7 +303,8 @@ impl LetterSource<'_> {
             parked.use_grant(Amount { n: 1, bytes });
         }
         if let Some(exchange) = self.settings.delays_for.clone() {
-            let (source, vhost) = (self.identity.id, Arc::clone(&self.identity.vhost));
+            let source = self.identity.id;
+            let vhost = Arc::clone(&self.identity.vhost);
             fx.due.push(DueMessage { block, record, source, position, vhost, exchange });
         } else {
             let route = DeadLetterRoute::of(self.identity, self.settings)?;

@@ -93,7 +93,8 @@ impl Segments {
         if end >= oldest_end {
             self.bytes -= std::mem::take(&mut oldest.bytes);
         } else if end > oldest.first {
-            let (n_kept, n_all) = (oldest_end - end, oldest_end - oldest.first);
+            let n_kept = oldest_end - end;
+            let n_all = oldest_end - oldest.first;
             let kept =
                 (u128::from(oldest.bytes) * u128::from(n_kept)).div_ceil(n_all.into()) as u64;
             self.bytes -= oldest.bytes - kept;

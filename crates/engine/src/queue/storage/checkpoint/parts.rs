@@ -153,7 +153,8 @@ impl Parts {
                 SEGMENTS => parts.segments = Some(StoredSegments::read(reader)?),
                 INHERITED_FAILURES => {
                     for _ in 0..reader.count(2)? {
-                        let (at, n) = (Seq(reader.varint()?), u32::try_from(reader.varint()?));
+                        let at = Seq(reader.varint()?);
+                        let n = u32::try_from(reader.varint()?);
                         let n = n.map_err(|_| reader.corrupt("failure count out of bounds"))?;
                         parts.inherited_failures.push((at, n));
                     }
@@ -189,7 +190,8 @@ impl StoredSegments {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
         let mut stored = Self { last_batch: reader.varint()?, segments: Vec::new() };
-        let (mut end, mut total_bytes) = (0u64, 0u64);
+        let mut end = 0u64;
+        let mut total_bytes = 0u64;
         for _ in 0..reader.count(3)? {
             end = end.saturating_add(reader.varint()?);
             let bytes = reader.varint()?;

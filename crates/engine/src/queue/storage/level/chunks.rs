@@ -352,7 +352,8 @@ impl Level {
         data: &Bytes,
     ) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
-            let (slot, disk) = (&mut self.slots[at], self.disk.get_or_insert_default());
+            let slot = &mut self.slots[at];
+            let disk = self.disk.get_or_insert_default();
             disk.cold.remove(slot);
             slot.load(self.priority, data).inspect_err(|_| disk.cold.add(slot))?;
             disk.paged_out -= 1;

@@ -69,7 +69,8 @@ impl Level {
 
     pub(super) fn warm_indices(&self) -> impl DoubleEndedIterator<Item = usize> + use<> {
         let index_of = |position| self.slots.partition_point(|slot| slot.first < position);
-        let (mut runs, mut from) = (SmallVec::<[Range<usize>; 2]>::new(), 0);
+        let mut runs = SmallVec::<[Range<usize>; 2]>::new();
+        let mut from = 0;
         for positions in self.cold().into_iter().flat_map(|cold| cold.positions.iter()) {
             runs.push(from..index_of(positions.start));
             from = index_of(positions.end);

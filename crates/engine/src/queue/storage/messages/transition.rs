@@ -142,12 +142,14 @@ impl Messages {
     /// The messages may be delayed already: a retry can be shortened, and a follower sees no end of
     /// a delay, because no op records it.
     fn park(&mut self, at: usize, range: SeqRange, parking: Parking, parked: &mut Parked) -> Moved {
-        let (level, mut live) = (&mut self.levels[at], Vec::new());
+        let level = &mut self.levels[at];
+        let mut live = Vec::new();
         let footprint = level.footprint(positions(range));
         parked.cancel_timers(level, &positions(range));
         level.live_parts(positions(range), &mut live);
         for part in live {
-            let (amount, (_, delayed)) = (level.amount(part.clone()), level.parked_amounts(&part));
+            let amount = level.amount(part.clone());
+            let (_, delayed) = level.parked_amounts(&part);
             let ready = level.remove_ready(&part);
             self.ready -= ready;
             self.unacked -= amount - ready - delayed;

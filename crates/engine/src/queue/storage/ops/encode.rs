@@ -245,7 +245,8 @@ impl Writer<'_> {
         }
         self.head(PUBLISH_CHUNK, index);
         put_varint(self.out, at.0);
-        let (start, n) = (self.position(), block.len());
+        let start = self.position();
+        let n = block.len();
         if let Some(bodies) = &mut self.bodies {
             write_chunk_head(first, self.out);
             block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
@@ -274,10 +275,12 @@ impl Writer<'_> {
         put_varint(self.out, at.0);
         put_varint(self.out, location.start as u64);
         put_varint(self.out, location.len() as u64);
-        let (start, n) = (self.position(), block.len());
+        let start = self.position();
+        let n = block.len();
         write_chunk_head(first, self.out);
         block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
-        let (bytes, bodies) = (start..self.position(), Some(location));
+        let bytes = start..self.position();
+        let bodies = Some(location);
         self.chunks.push(LoggedChunk { first, n, bytes, bodies });
     }
 

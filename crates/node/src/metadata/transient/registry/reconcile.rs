@@ -20,7 +20,8 @@ impl Registry {
     /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the
     /// changes to the routing table.
     pub(crate) fn reconcile(&mut self, topology: &mut Topology) -> Vec<Change> {
-        let (mut changes, mut collected) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut collected = BTreeMap::new();
         while let Some(key) = self.set.dirty.pop_first() {
             count_entries(1);
             let obsolete =
@@ -147,8 +148,11 @@ impl Registry {
                         "deleting a non-durable queue: another node has taken or deleted its name"
                     );
                 }
-                let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
-                Some(Command::DeleteQueue { vhost, name, id: Some(queue.id) })
+                Some(Command::DeleteQueue {
+                    vhost: Arc::clone(vhost),
+                    name: Arc::clone(name),
+                    id: Some(queue.id),
+                })
             }
         }
     }
@@ -190,10 +194,11 @@ impl Registry {
             None => wanted.cloned().map(Command::DeclareExchange),
             Some(it) if topology.is_committed_exchange(it) => None,
             Some(it) if wanted.is_some_and(|wanted| it.is_defined_by(wanted)) => None,
-            Some(_) => {
-                let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
-                Some(Command::DeleteExchange { vhost, name, if_unused: false })
-            }
+            Some(_) => Some(Command::DeleteExchange {
+                vhost: Arc::clone(vhost),
+                name: Arc::clone(name),
+                if_unused: false,
+            }),
         }
     }
 

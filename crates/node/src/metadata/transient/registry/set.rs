@@ -216,7 +216,8 @@ impl EntrySet {
     /// Merges a batch and returns the new entries. Returns `None` and defers the batch if an
     /// earlier one of its origin is missing, or a set is being merged.
     pub(super) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
-        let (last, mut new) = (self.last_batch(origin), Vec::new());
+        let last = self.last_batch(origin);
+        let mut new = Vec::new();
         if delta.batch <= last {
             return Some(new);
         }
@@ -337,7 +338,8 @@ impl EntrySet {
     }
 
     fn insert(&mut self, entry: Entry) {
-        let (key, entry) = (Key::of(&entry.item), Arc::new(entry));
+        let key = Key::of(&entry.item);
+        let entry = Arc::new(entry);
         if let Item::Binding { spec, .. } = &entry.item {
             self.by_source.insert(Key::source(spec), &entry);
             self.by_destination.insert(Key::destination(spec), &entry);

@@ -40,11 +40,14 @@ impl Snapshot {
 
     /// Returns the requested page. `entries` are the set's current ones.
     pub(super) fn page(&mut self, entries: &BTreeMap<Tag, Arc<Entry>>, fetch: &Fetch) -> Page {
-        let (after, limits) = (fetch.after, Limits::get());
+        let after = fetch.after;
+        let limits = Limits::get();
         assert!(self.received <= after, "a transfer never goes back");
         self.received = after;
         let (mut new, mut known, mut removed) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut contents, mut bytes, mut n) = (self.contents(entries).peekable(), 0, 0);
+        let mut contents = self.contents(entries).peekable();
+        let mut bytes = 0;
+        let mut n = 0;
         let mut end = PageEnd::Last(self.seen.clone());
         while let Some((tag, entry)) = contents.next() {
             match entry {

@@ -166,7 +166,8 @@ impl RequestTable {
 
     /// Removes and returns a request, if it was last sent to `from` with this number.
     pub(super) fn take_answered(&self, sent_as: u64, from: NodeId) -> Option<PendingRequest> {
-        let (mut inner, number) = (self.inner.lock(), sent_as % (1 << NUMBER_BITS));
+        let mut inner = self.inner.lock();
+        let number = sent_as % (1 << NUMBER_BITS);
         let open = inner.open.get(&number)?;
         (open.sent_to == Some(from) && open.sent_as == sent_as)
             .then(|| inner.remove(number))
@@ -202,7 +203,8 @@ impl RequestTable {
                 }
                 let request = open.sent_as;
                 consumer.attach_after(Some(node), is_v1.then_some(request));
-                let (held, was_active) = (consumer.held(), consumer.was_active());
+                let held = consumer.held();
+                let was_active = consumer.was_active();
                 let resumes = is_v1 && consumer.is_announced();
                 let consumer = Box::new(consumer.remote_spec(peers));
                 match resumes {

@@ -112,7 +112,8 @@ pub(super) fn decode(segment: &str) -> Option<String> {
 }
 
 fn decode_into(segment: &str, out: &mut Vec<u8>) -> Option<()> {
-    let (start, mut parts) = (out.len(), segment.as_bytes().split(|byte| *byte == b'%'));
+    let start = out.len();
+    let mut parts = segment.as_bytes().split(|byte| *byte == b'%');
     out.extend_from_slice(parts.next()?);
     for part in parts {
         let ([high, low], rest) = part.split_first_chunk()?;

@@ -20,7 +20,8 @@ pub(super) struct Filters {
 
 impl Filters {
     pub(super) fn of_stream(requested: Map<'_>, stream: &QueueMeta) -> Self {
-        let (mut filters, mut pairs) = (Self::default(), Vec::new());
+        let mut filters = Self::default();
+        let mut pairs = Vec::new();
         let confirmed = MapBuf::new(|map| {
             for (key, value) in requested.iter() {
                 if filters.add(key, value, &mut pairs, stream).is_some() {

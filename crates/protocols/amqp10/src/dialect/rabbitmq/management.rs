@@ -94,8 +94,11 @@ fn plan(
         ("PUT", ["", "queues", name]) => declare_queue(name_of(name)?, body, env)?,
         ("GET", ["", "queues", name]) => describe_queue(name_of(name)?, env),
         ("DELETE", ["", "queues", name]) => {
-            let (name, conditions) = (name_of(name)?, DeleteConditions::default());
-            topology(TopologyRequest::DeleteQueue { name, conditions }, Kind::MessageCount)
+            let name = name_of(name)?;
+            topology(
+                TopologyRequest::DeleteQueue { name, conditions: DeleteConditions::default() },
+                Kind::MessageCount,
+            )
         }
         ("DELETE", ["", "queues", name, "messages"]) => {
             topology(TopologyRequest::PurgeQueue { name: name_of(name)? }, Kind::MessageCount)
@@ -400,7 +403,8 @@ impl Response {
     }
 
     fn encode(&self, correlation_id: Value<'_>) -> Vec<u8> {
-        let (status, mut message) = (self.status.to_string(), Vec::new());
+        let status = self.status.to_string();
+        let mut message = Vec::new();
         let version = MapBuf::new(|map| map.string_entry("http:response", "1.1"));
         let properties =
             Properties { subject: Some(&status), correlation_id, ..Properties::default() };

@@ -34,8 +34,8 @@ pub(crate) fn normalize(payload: &[u8]) -> Cow<'_, [u8]> {
 /// Returns a time to live that is too long for the header. The SDKs then give it as the distance of
 /// two properties, and their header has its largest value or has wrapped around.
 pub(crate) fn long_ttl_ms(head: &Head<'_>) -> Option<u64> {
-    let (created, expires) =
-        (head.properties.creation_time?, head.properties.absolute_expiry_time?);
+    let created = head.properties.creation_time?;
+    let expires = head.properties.absolute_expiry_time?;
     let ttl_ms = u64::try_from(expires.checked_sub(created)?).ok()?;
     let is_cut = [u32::MAX, ttl_ms as u32].contains(&head.header.ttl?);
     (ttl_ms > u32::MAX.into() && is_cut).then_some(ttl_ms.min(TTL_MS_MAX))

@@ -50,7 +50,8 @@ impl From<SessionError> for Box<Fault> {
             SessionError::StateTooLarge | SessionError::TooManyStates => RESOURCE_LIMIT_EXCEEDED,
             // A leader on another node also answers with this when its own bounds are reached.
             SessionError::StatesFull => {
-                let (vhost, node) = (ClientBound::Vhost.key(), ClientBound::Node.key());
+                let vhost = ClientBound::Vhost.key();
+                let node = ClientBound::Node.key();
                 let text = format!("{error}, and must fit {vhost} and {node} on its leader");
                 return Fault::link(RESOURCE_LIMIT_EXCEEDED, text);
             }

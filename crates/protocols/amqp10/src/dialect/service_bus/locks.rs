@@ -175,7 +175,8 @@ impl Locking {
     /// The id has the descriptor that it has in the client's filter: Go needs one, Python none.
     pub(crate) fn grant(&self, asked: Map<'_>) -> Option<(MapBuf, MapBuf)> {
         let session = self.session.as_ref()?;
-        let (id, until) = (session.id()?, session.locked_until()?);
+        let id = session.id()?;
+        let until = session.locked_until()?;
         let ticks = until.0.saturating_mul(10_000).saturating_add(EPOCH_TICKS);
         let ticks = Value::Long(i64::try_from(ticks).unwrap_or(i64::MAX));
         let id = shown_session_id(id);

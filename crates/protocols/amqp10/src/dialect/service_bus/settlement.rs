@@ -53,7 +53,8 @@ fn abandon(changes: Map<'_>) -> Handled<SettlementPlan> {
 }
 
 fn defer(changes: Map<'_>) -> Handled<SettlementPlan> {
-    let (delay_ms, headers) = (Some(DEFER_MS), headers(changes)?);
+    let delay_ms = Some(DEFER_MS);
+    let headers = headers(changes)?;
     Ok(SettlementPlan { delay_ms, headers, ..SettlementPlan::plain(Settlement::Requeue) })
 }
 

@@ -74,7 +74,8 @@ pub(super) fn plan(attach: &Attach<'_>, env: &PlanContext<'_>) -> Handled<LinkPl
 fn resolve<'a>(text: &'a str, role: Role, env: &PlanContext<'_>) -> Handled<(Address<'a>, Entity)> {
     let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
     bus.tokens.check_link(text, role, env.now)?;
-    let (address, vhost) = (Address::parse(text)?, env.access.vhost_name());
+    let address = Address::parse(text)?;
+    let vhost = env.access.vhost_name();
     let missing = || BrokerError::VhostNotFound(Arc::clone(vhost));
     let entity = address.resolve(env.topology.vhost(vhost).ok_or_else(missing)?)?;
     if !address.is_management {

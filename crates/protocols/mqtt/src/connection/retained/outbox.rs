@@ -265,7 +265,8 @@ fn encode_properties(
     reserves_client_id: bool,
     now: Timestamp,
 ) -> Vec<u8> {
-    let (message, mut out) = (found.message(), Vec::new());
+    let message = found.message();
+    let mut out = Vec::new();
     if delivery.subscription_id > 0 {
         out.push(properties::SUBSCRIPTION_ID);
         put_varint(&mut out, delivery.subscription_id as usize);

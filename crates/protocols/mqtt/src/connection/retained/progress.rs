@@ -63,7 +63,8 @@ impl Progress {
         hub: &Hub,
         now: Timestamp,
     ) {
-        let (may_replicate, client_id) = (hub.replicates_replays(), session.client_id());
+        let may_replicate = hub.replicates_replays();
+        let client_id = session.client_id();
         let mut store = session.store().lock();
         // Nothing would delete the replay of a session that has ended.
         let replay = replay.filter(|_| store.get(Kind::Session, client_id).is_some());

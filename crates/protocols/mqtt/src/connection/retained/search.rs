@@ -67,7 +67,8 @@ struct Live {
 impl Searches {
     pub(super) fn announce(&mut self, filter: Arc<str>, from: Arc<str>, n_earlier_changes: u64) {
         self.cancel(&filter);
-        let (number, stage) = (self.n_searches, Stage::Announced);
+        let number = self.n_searches;
+        let stage = Stage::Announced;
         self.n_searches += 1;
         self.n_announced += 1;
         let search = Search { number, stage, from, n_earlier_changes, last_change: None };

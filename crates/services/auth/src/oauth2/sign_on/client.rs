@@ -350,7 +350,8 @@ struct Aliases {
 impl Aliases {
     /// Derives them from two URLs of the same document.
     fn of(public: &Url, internal: &Url) -> Self {
-        let (mut public_path, mut internal_path) = (public.path(), internal.path());
+        let mut public_path = public.path();
+        let mut internal_path = internal.path();
         while let (Some((public_rest, last)), Some((internal_rest, internal_last))) =
             (public_path.rsplit_once('/'), internal_path.rsplit_once('/'))
             && last == internal_last

@@ -92,7 +92,8 @@ fn binding(
     key: &ShortString,
     arguments: &FieldTable,
 ) -> Binding {
-    let (source, key) = (source.to_string(), key.to_string());
+    let source = source.to_string();
+    let key = key.to_string();
     Binding { source, destination, key, arguments: Table::from(arguments) }
 }
 

@@ -186,7 +186,8 @@ impl Route {
         request: fn(Binding) -> Request,
     ) -> Result<(), LinkError> {
         let Layout { hop, source, names, .. } = &self.layout;
-        let (destination, label) = (names.exchange(self.suffix), names.label(self.suffix));
+        let destination = names.exchange(self.suffix);
+        let label = names.label(self.suffix);
         for batch in patterns.chunks(BATCH_MAX) {
             let mut requests = Vec::new();
             for pattern in batch {

@@ -109,11 +109,14 @@ impl<'a> ExchangeSession<'a> {
         }
         let unroutable = (!gets_bcc).then_some(Unroutable::EXCHANGE);
         let (stop, signal) = StopSignal::channel();
-        let (host, status) = (Arc::clone(&cx.host), Arc::clone(&cx.status));
+        let host = Arc::clone(&cx.host);
+        let status = Arc::clone(&cx.status);
         let inner = LinkContext { id: cx.id.clone(), host, status, stop: signal };
-        let (cluster_name, uri) = (hop.cluster_name.clone(), upstream.endpoint().to_string());
+        let cluster_name = hop.cluster_name.clone();
+        let uri = upstream.endpoint().to_string();
         let mut forward = Forward::new(hop, uri, link.upstream.trust_user_id);
-        let (ends, redial) = ((upstream, downstream), link.downstream());
+        let ends = (upstream, downstream);
+        let redial = link.downstream();
         let extras = Extras { unroutable, ..Extras::redialling(&redial) };
         let mut transfer = pin!(transfer.run_with(&inner, ends, &mut forward, extras));
         let followed = tokio::select! {
@@ -127,7 +130,8 @@ impl<'a> ExchangeSession<'a> {
         let settled = timeout(SETTLE_TIMEOUT, transfer).await;
         match followed {
             Err(error) if error.reply_code() == Some(NOT_FOUND) => {
-                let (vhost, exchange) = (&*cx.id.vhost, &*cx.id.name);
+                let vhost = &*cx.id.vhost;
+                let exchange = &*cx.id.name;
                 tracing::warn!(vhost, exchange, %error, "declaring the federation link again");
                 Ok(())
             }

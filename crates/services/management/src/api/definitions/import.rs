@@ -92,7 +92,8 @@ pub(super) async fn import_document(
     reporting: Reporting,
     links: ImportedLinks,
 ) -> Result<(), ApiError> {
-    let (state, acting) = (Arc::clone(app), Arc::clone(user));
+    let state = Arc::clone(app);
+    let acting = Arc::clone(user);
     let validate = move || {
         let topology = state.read(Topology::deferred_clone)();
         let author = Author::new(&state, Owner::of(&acting, &topology));
@@ -218,9 +219,17 @@ impl DryRun {
         default_queue_type: Option<QueueKind>,
     ) -> Self {
         let hashed_with = HashAlgorithm::default();
-        let (hasher, link_author) = (None, None);
         let former = RefCell::default();
-        Self { topology, former, user, vhost, default_queue_type, hashed_with, hasher, link_author }
+        Self {
+            topology,
+            former,
+            user,
+            vhost,
+            default_queue_type,
+            hashed_with,
+            hasher: None,
+            link_author: None,
+        }
     }
 
     /// Returns the topology with the documents applied.
@@ -242,7 +251,8 @@ impl DryRun {
             if is_located { ApiError::bad_request(syntax_error(&text)) } else { error }
         })?;
         self.hashed_with = default_algorithm(document.text(VERSION).as_deref());
-        let (mut sections, mut notes) = (Vec::new(), Notes::new(&text));
+        let mut sections = Vec::new();
+        let mut notes = Notes::new(&text);
         for (name, read) in SECTIONS.into_iter().filter(|(name, _)| document.has(name)) {
             let mut rounds = Vec::new();
             document.for_each_source(name, |entry, source| {
@@ -395,10 +405,11 @@ impl DryRun {
     fn parameter(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         entry.require(&["value"])?;
         let vhost = self.vhost_of(entry)?;
-        let (component, name) = (entry.required_text("component")?, entry.required_text("name")?);
+        let component = entry.required_text("component")?;
+        let name = entry.required_text("name")?;
         let value = json::to_parameter(entry.get("value").unwrap_or(&Value::Null));
-        let (parameter, author) =
-            (ParameterName { vhost: &vhost, component, name }, &self.link_author);
+        let parameter = ParameterName { vhost: &vhost, component, name };
+        let author = &self.link_author;
         let command = link_owners::for_import(&self.topology, author.as_ref(), parameter, value);
         Ok(Vec::from_iter(command))
     }
@@ -412,7 +423,8 @@ impl DryRun {
     }
 
     fn exchange(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
-        let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
+        let vhost = self.vhost_of(entry)?;
+        let name = entry.required_text("name")?;
         let exists = |v: &Vhost| v.exchange(name).is_some();
         if is_reserved(name) || self.vhost_matches(&vhost, exists) {
             return Ok(Vec::new());
@@ -422,7 +434,8 @@ impl DryRun {
     }
 
     fn queue(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
-        let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
+        let vhost = self.vhost_of(entry)?;
+        let name = entry.required_text("name")?;
         if name.starts_with("amq.") || self.vhost_matches(&vhost, |v| v.queue(name).is_some()) {
             return Ok(Vec::new());
         }

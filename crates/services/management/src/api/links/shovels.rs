@@ -69,8 +69,12 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     if is_protected {
         return Ok((StatusCode::METHOD_NOT_ALLOWED, "Protected").into_response());
     }
-    let (vhost, component, name) = (vhost.into(), COMPONENT.into(), name.into());
-    app.propose(caller, Command::DeleteParameter { vhost, component, name }).await?;
+    let component = COMPONENT.into();
+    app.propose(
+        caller,
+        Command::DeleteParameter { vhost: vhost.into(), component, name: name.into() },
+    )
+    .await?;
     no_content()
 }
 
@@ -110,8 +114,13 @@ fn defined(app: &App) -> Vec<LinkId> {
 }
 
 fn dynamic_id(vhost: Arc<str>, name: Arc<str>) -> LinkId {
-    let (upstream, upstream_resource) = (Arc::default(), Arc::default());
-    LinkId { kind: LinkKind::DynamicShovel, vhost, name, upstream, upstream_resource }
+    LinkId {
+        kind: LinkKind::DynamicShovel,
+        vhost,
+        name,
+        upstream: Arc::default(),
+        upstream_resource: Arc::default(),
+    }
 }
 
 fn to_json(_: &App, link: &LinkView, mut status: LinkStatus) -> Value {

@@ -45,7 +45,8 @@ pub(in crate::api) async fn list_in(request: Request) -> ApiResult {
 async fn reply_drops(request: Request, vhosts: Vec<Arc<str>>) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     let query = to_query(request.parse_query()?, vhosts)?;
-    let (n_groups, n_messages) = (query.n_groups_max, query.n_samples_max);
+    let n_groups = query.n_groups_max;
+    let n_messages = query.n_samples_max;
     // One more group shows whether any is left out.
     let mut groups = of_this_node(app, DropQuery { n_groups_max: n_groups + 1, ..query }).await?;
     if head.local_only {
@@ -139,7 +140,9 @@ pub(super) async fn restrict(app: &App, caller: &Caller, groups: &mut [api::Drop
 
 /// Removes the messages of an exchange whose keys the caller could not bind to.
 async fn restrict_topics(app: &App, caller: &Caller, group: &mut api::DropGroup) {
-    let (user, vhost, exchange) = (caller.user(), &group.vhost, &group.name);
+    let user = caller.user();
+    let vhost = &group.vhost;
+    let exchange = &group.name;
     // `check_topic` allows every key of a deleted exchange, whose type is no longer known.
     let is_uncheckable = app.read(|topology| {
         topology.vhost(vhost).is_some_and(|found| {

@@ -97,7 +97,8 @@ async fn sort_out(
     let is_readable =
         |it: &Arc<QueueMeta>| may_read(app, caller, &it.vhost, Resource::Queue(&it.name));
     let readable = check_each(caller, &queues, is_readable).await;
-    let (mut led_here, mut left_out) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut led_here = Vec::new();
+    let mut left_out = BTreeMap::<_, Vec<_>>::new();
     for (queue, is_readable) in queues.into_iter().zip(readable) {
         let why = match app.admin.leader(queue.id) {
             _ if !is_readable => ("not_permitted", "you lack the read permission"),
@@ -155,7 +156,8 @@ fn join(
     own: api::MessageSearch,
     others: impl Iterator<Item = api::MessageSearch>,
 ) -> Result<api::MessageSearch, ApiError> {
-    let (mut all, mut places) = (api::MessageSearch::default(), Places::new());
+    let mut all = api::MessageSearch::default();
+    let mut places = Places::new();
     for part in [own].into_iter().chain(others) {
         all.found.extend(part.found);
         all.dropped.extend(part.dropped);
@@ -185,7 +187,8 @@ struct Step<'a> {
 
 impl<'a> Step<'a> {
     fn new(admin: &'a dyn Admin, id: &'a str, now: &'a dyn Fn() -> Timestamp) -> Self {
-        let (deadline, search) = (now().plus(SCAN_MS), api::MessageSearch::default());
+        let deadline = now().plus(SCAN_MS);
+        let search = api::MessageSearch::default();
         Self { admin, id: id.as_bytes(), now, deadline, search }
     }
 
@@ -196,7 +199,8 @@ impl<'a> Step<'a> {
         from: &Place,
     ) -> (api::MessageSearch, Option<Place>) {
         let first = (from.queue.0, from.queue.1.as_str());
-        let (mut failures, mut next) = (BTreeMap::<_, Vec<_>>::new(), None);
+        let mut failures = BTreeMap::<_, Vec<_>>::new();
+        let mut next = None;
         for &(rank @ (is_stream, name), queue) in queues.iter().filter(|it| it.0 >= first) {
             let place = |scan| Some(Place { queue: (is_stream, name.to_owned()), scan });
             if self.is_over() {
@@ -235,7 +239,8 @@ impl<'a> Step<'a> {
     ) -> Result<Option<(String, Vec<u64>)>, WorkbenchError> {
         let from = begun.and_then(|(cursor, _)| Cursor::parse(cursor));
         let until = begun.map(|(_, ends)| Vec::from_iter(ends.iter().copied().map(Seq)));
-        let (scan, admin) = (Scan { queue, from, until, ..Scan::default() }, self.admin);
+        let scan = Scan { queue, from, until, ..Scan::default() };
+        let admin = self.admin;
         let scanned = admin.scan_stored(&scan, &mut |message| {
             if self.is_over() {
                 return ControlFlow::Break(());

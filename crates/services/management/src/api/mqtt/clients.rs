@@ -90,7 +90,8 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     let shares = client.session.iter().flat_map(|session| &session.shares);
     names.extend(shares.map(|share| share.queue.to_string()));
     for name in &names {
-        let (user, queue) = (caller.user(), Resource::Queue(name));
+        let user = caller.user();
+        let queue = Resource::Queue(name);
         let check =
             || app.read(|topology| topology.check(user, &vhost, Permission::Configure, queue));
         caller.authorize(check).await.map_err(|error| refused(&error))?;
@@ -100,7 +101,8 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     store.end_session(&client.id);
     synchronise(&*store).await?;
     for queue in client.queues.iter().filter(|queue| queue.exclusive_owner.is_none()) {
-        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        let vhost = Arc::clone(&queue.vhost);
+        let name = Arc::clone(&queue.name);
         match app.propose(caller, Command::DeleteQueue { vhost, name, id: Some(queue.id) }).await {
             Ok(_) | Err(BrokerError::NotFound(_)) => {}
             Err(error) => return Err(error.into()),

@@ -50,7 +50,8 @@ impl ChangeRequest {
 }
 
 fn to_patch(entries: &Object, mut present: Object) -> Result<ArgumentPatch, ApiError> {
-    let (mut set, mut patch) = (Object::new(), Vec::new());
+    let mut set = Object::new();
+    let mut patch = Vec::new();
     for (name, entry) in entries {
         if entry.is_null() {
             patch.push((name.clone(), None));

@@ -105,7 +105,8 @@ impl<'a> KeyHolder<'a> {
         if self.grant.has_right(path, right) {
             return Ok(());
         }
-        let (right, path) = (right.name(), path.trim_matches('/'));
+        let right = right.name();
+        let path = path.trim_matches('/');
         Err(Failure::unauthorized(format!("The token lacks the '{right}' claim for '{path}'.")))
     }
 

@@ -108,7 +108,8 @@ pub(super) async fn execute(
     {
         return Ok(state.admin.propose(creation).await?);
     }
-    let (mut last, mut created) = (Outcome::Done, Vec::new());
+    let mut last = Outcome::Done;
+    let mut created = Vec::new();
     for command in steps.commands {
         last = match state.admin.propose(command).await.map_err(Failure::from) {
             Ok(outcome) => outcome,

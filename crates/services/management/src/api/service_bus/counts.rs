@@ -37,7 +37,8 @@ pub(super) async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
     };
     let [vhost, name] =
         [&queue.vhost, &queue.name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
-    let (method, path) = ("GET".to_owned(), format!("/api/queues/{vhost}/{name}"));
+    let method = "GET".to_owned();
+    let path = format!("/api/queues/{vhost}/{name}");
     let request = PeerRequest { method, path, headers: Vec::new(), body: Vec::new() };
     let response = app.admin.ask_peer(&node, request).await.ok()?;
     if response.status != 200 {

@@ -125,7 +125,8 @@ impl Documents<'_> {
             entries.push(Entry { url: self.url(&path), title, content });
         }
         let Some(list) = list else { return Ok(entries.iter().map(Entry::to_xml).collect()) };
-        let (url, top) = (self.url(&list), page.len());
+        let url = self.url(&list);
+        let top = page.len();
         let next = has_more.then(|| format!("{url}?$skip={}&$top={top}", page.skip + top));
         Ok(atom::feed(&list, &url, next.as_deref(), &entries))
     }
@@ -209,6 +210,7 @@ fn of_topic(vhost: &Vhost, topic: &Exchange) -> Found {
 }
 
 fn of_rule(subscription: &str, rule: &Rule) -> Found {
-    let (path, title) = (format!("{subscription}/Rules/{}", rule.name), rule.name.clone());
+    let path = format!("{subscription}/Rules/{}", rule.name);
+    let title = rule.name.clone();
     Found { path, title, subject: Subject::Complete(atom::rule(rule)) }
 }

@@ -23,7 +23,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Deletes idle entities until it is dropped.
 pub async fn delete_idle_entities(state: Management) {
-    let (app, mut watch) = (Arc::new(state), IdleWatch::default());
+    let app = Arc::new(state);
+    let mut watch = IdleWatch::default();
     let mut topics = TopicWatch::default();
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;

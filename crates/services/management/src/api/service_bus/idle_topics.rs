@@ -82,9 +82,9 @@ async fn count_sends_of_peers(app: &App, topic: &Exchange) -> Option<Vec<u64>> {
     let path = format!("/api/exchanges/{vhost}/{name}?columns=message_stats");
     let mut counts = Vec::new();
     for peer in app.admin.members().into_iter().filter(|member| !member.here && !member.witness) {
-        let (method, path) = ("GET".to_owned(), path.clone());
+        let method = "GET".to_owned();
         let headers = vec![(LOCAL_ONLY, "own".to_owned())];
-        let request = PeerRequest { method, path, headers, body: Vec::new() };
+        let request = PeerRequest { method, path: path.clone(), headers, body: Vec::new() };
         let response = app.admin.ask_peer(&peer.name, request).await.ok();
         let body = response.filter(|response| response.status == 200)?.body;
         let shown: serde_json::Value = serde_json::from_slice(&body).ok()?;

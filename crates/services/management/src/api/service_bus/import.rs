@@ -85,7 +85,8 @@ impl Import<'_> {
 
 /// Returns the properties that an entity has now.
 fn current(planner: &Planner<'_>, entity: &Declaration) -> Result<Description, Error> {
-    let (vhost, Declaration { topic, name, .. }) = (planner.vhost, entity);
+    let vhost = planner.vhost;
+    let Declaration { topic, name, .. } = entity;
     Ok(match entity.kind {
         Kind::Queue => Description::of_queue(read::queue(vhost, name)?, vhost),
         Kind::Topic => Description::of_topic(read::topic(vhost, name)?),
@@ -113,7 +114,8 @@ fn stop_old_forwarding(
     planner: &Planner<'_>,
     entity: &Declaration,
 ) -> Result<Option<EntityPlan>, Error> {
-    let (mut now, wanted) = (current(planner, entity)?, &entity.description);
+    let mut now = current(planner, entity)?;
+    let wanted = &entity.description;
     for (target, wanted) in [
         (&mut now.forward_to, &wanted.forward_to),
         (&mut now.forward_dead_letters_to, &wanted.forward_dead_letters_to),

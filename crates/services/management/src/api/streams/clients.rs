@@ -32,7 +32,8 @@ struct Surveyed {
 }
 
 pub(in crate::api) async fn list(request: Request) -> ApiResult {
-    let (vhost, app) = (scope(&request)?, Arc::clone(&request.app));
+    let vhost = scope(&request)?;
+    let app = Arc::clone(&request.app);
     connections::reply_connections(request, move |it| is_wanted(&app, it, vhost.as_deref())).await
 }
 

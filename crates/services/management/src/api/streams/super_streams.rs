@@ -53,7 +53,8 @@ fn partitions(name: &str, fields: &Fields, max: usize) -> Result<Vec<PartitionSp
 
 /// Returns the queue arguments of the partitions.
 fn arguments(fields: &Fields) -> Result<Table, ApiError> {
-    let (given, mut options) = (fields.arguments()?, Vec::new());
+    let given = fields.arguments()?;
+    let mut options = Vec::new();
     for (option, value) in given.iter() {
         let text = value.as_str().map(str::to_owned);
         let text = text.or_else(|| value.as_i64().map(|number| number.to_string()));

@@ -84,7 +84,8 @@ pub(in crate::api) fn of_exchange(
     peers: &PeerResults,
 ) -> (Vec<ChannelFlow>, Vec<QueueFlow>) {
     let target = exchange_target(exchange);
-    let (mut incoming, mut outgoing) = (channels(app, caller, &target), Routes::default());
+    let mut incoming = channels(app, caller, &target);
+    let mut outgoing = Routes::default();
     let routes = routes(app, &target);
     app.read(|topology| {
         for route in routes {
@@ -114,7 +115,8 @@ pub(in crate::api) fn of_channel(
     channel: ChannelKey,
 ) -> (Vec<ExchangeFlow>, Vec<QueueFlow>) {
     let flows = app.admin.flows_on(channel, app.admin.now());
-    let (mut publishes, mut deliveries) = (Vec::new(), Vec::new());
+    let mut publishes = Vec::new();
+    let mut deliveries = Vec::new();
     app.read(|topology| {
         for flow in &flows {
             let stats = stats::of_flow(flow);
@@ -164,7 +166,8 @@ fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
 }
 
 fn channel_to_api(app: &App, flow: &FlowView) -> ChannelFlow {
-    let (connection, number) = (format!("{} -> {}", flow.peer, flow.local), flow.channel.number);
+    let connection = format!("{} -> {}", flow.peer, flow.local);
+    let number = flow.channel.number;
     let (peer_host, peer_port) = host_and_port(&flow.peer);
     let is_session = sessions::container_id(app, flow.channel.connection).is_some();
     let channel_details = ChannelDetails {

@@ -41,7 +41,8 @@ pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
             "the default exchange has no tail; tail a queue instead",
         ));
     }
-    let (user, resource) = (caller.user(), Resource::Exchange(&exchange.name));
+    let user = caller.user();
+    let resource = Resource::Exchange(&exchange.name);
     caller.authorize(|| app.read(|it| it.check(user, &vhost, Permission::Read, resource))).await?;
     let mut page = poll_target(app, caller, head, &exchange_target(&exchange), &query).await?;
     // Only the node that has authenticated the user can ask an external backend.
@@ -58,7 +59,8 @@ async fn readable(
     exchange: &Exchange,
     messages: Vec<TailedMessage>,
 ) -> Vec<TailedMessage> {
-    let (user, Exchange { vhost, name, .. }) = (caller.user(), exchange);
+    let user = caller.user();
+    let Exchange { vhost, name, .. } = exchange;
     let mut allowed = Vec::new();
     for tailed in messages {
         let key = tailed.message.routing_key.as_bytes();

@@ -74,7 +74,8 @@ impl Export {
         for (key, value) in optional {
             text.extend(value.as_deref().map(|value| format!("&{key}={}", encoded(value))));
         }
-        let (head, queue) = (self.head.with_query(text), (&*self.vhost, &*self.name));
+        let head = self.head.with_query(text);
+        let queue = (&*self.vhost, &*self.name);
         page(&self.app, &self.caller, queue, &head, self.query.clone()).await
     }
 

@@ -115,7 +115,8 @@ impl Filter {
 
 impl MessageFilter for Filter {
     fn matches(&self, message: &BrowsedMessage<'_>) -> bool {
-        let (record, content) = (message.record, OnceCell::new());
+        let record = message.record;
+        let content = OnceCell::new();
         let read = || Content::of(record.properties(), record.body().bytes());
         let body = || &*content.get_or_init(read).bytes;
         let is_match = self.conditions.iter().all(|condition| condition.matches(message, body));

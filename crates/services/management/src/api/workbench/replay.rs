@@ -20,7 +20,8 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
     caller.authorize(|| check(None)).await?;
     let source = lookup::queue(&app, &caller, &vhost, &name)?;
     check_not_stream(&source)?;
-    let (id, fields) = (parse_id(&id)?, body.fields().await?);
+    let id = parse_id(&id)?;
+    let fields = body.fields().await?;
     redrives::check_known(&fields, &FIELDS)?;
     let to = fields.text("to")?;
     // A 404 would say that the message is gone.
@@ -33,11 +34,13 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
     }
     let original = read_one(&app, &source, id, |it| it.record.properties().to_vec()).await?;
     let properties = fields.get("properties").map(|changes| properties::edit(&original, changes));
-    let (properties, body) = (properties.transpose()?, edited_body(&app, &fields)?);
+    let properties = properties.transpose()?;
+    let body = edited_body(&app, &fields)?;
     if properties.is_some() || body.is_some() {
         check_user_id(caller.user(), properties.as_deref().unwrap_or(&original))?;
     }
-    let (user, to) = (Arc::clone(caller.user()), to.map(Arc::from));
+    let user = Arc::clone(caller.user());
+    let to = to.map(Arc::from);
     let keeps_original = fields.flag("keep")?;
     let replay = Replay { user, source, id, to, properties, body, keeps_original };
     let replayed = app.admin_for(Feature::Workbench)?.replay(replay).await?;
@@ -47,8 +50,8 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
 fn edited_body(app: &App, fields: &Fields) -> Result<Option<Vec<u8>>, ApiError> {
     let Some(payload) = fields.text("payload")? else { return Ok(None) };
     let encoding = fields.text("payload_encoding")?.unwrap_or("string");
-    let (body, bytes_max) =
-        (messages::decode_payload(payload, encoding)?, app.admin.message_bytes_max());
+    let body = messages::decode_payload(payload, encoding)?;
+    let bytes_max = app.admin.message_bytes_max();
     if bytes_max != 0 && body.len() > bytes_max {
         let reason = format!("the payload exceeds amqp.max_message_size ({bytes_max} bytes)");
         return Err(ApiError::bad_request(reason));

@@ -49,7 +49,8 @@ impl Summary {
             }
         }
         let time = death.and_then(|death| death.at).map_or_else(|| message.time(), |at| at..=at);
-        let ((oldest, newest), body_bytes) = (time.into_inner(), message.record.body_len() as u64);
+        let (oldest, newest) = time.into_inner();
+        let body_bytes = message.record.body_len() as u64;
         if let Some(group) = self.groups.get_mut(&self.key) {
             group.n += 1;
             group.body_bytes += body_bytes;

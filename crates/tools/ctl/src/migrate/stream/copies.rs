@@ -73,8 +73,8 @@ pub(super) struct Copied {
 
 impl Copied {
     pub(super) fn is_of(&self, message: &Message) -> bool {
-        let (own, other) =
-            (Properties::new(&self.properties), Properties::new(&message.properties));
+        let own = Properties::new(&self.properties);
+        let other = Properties::new(&message.properties);
         message.body.len() as u64 == self.body_bytes
             && message.body.starts_with(&self.body_start)
             && own.message_id() == other.message_id()
@@ -90,7 +90,8 @@ pub(super) struct Copies<'a> {
 
 impl<'a> Copies<'a> {
     pub(super) fn new(target: &'a Target, vhost: &str, name: &str) -> Self {
-        let (vhost, name) = (path_segment(vhost), path_segment(name));
+        let vhost = path_segment(vhost);
+        let name = path_segment(name);
         let query = format!("count=1&lossless=true&encoding=base64&truncate={COMPARED_BYTES}");
         Self { target, path: format!("/api/leveret/queues/{vhost}/{name}/browse?{query}") }
     }
@@ -109,7 +110,9 @@ impl<'a> Copies<'a> {
     /// Returns the last message in place, and what follows it.
     async fn search(&self) -> anyhow::Result<(Option<Copied>, Rest)> {
         // The first `n_in_place` messages are in place, and the one at `beyond` is not.
-        let (mut last, mut n_in_place, mut beyond) = (None, 0, None);
+        let mut last = None;
+        let mut n_in_place = 0;
+        let mut beyond = None;
         loop {
             let skip = match beyond {
                 Some((index, rest)) if index == n_in_place => return Ok((last, rest)),

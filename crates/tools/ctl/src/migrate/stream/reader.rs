@@ -35,7 +35,9 @@ pub(super) fn find_end(
         consume(&mut connection, name, start, AMQPValue::LongString(start.into()))?;
     }
     // `quiet` counts from the last message, or else from the start of the consumers.
-    let (mut end, mut quiet, mut is_waiting) = (None, Duration::ZERO, true);
+    let mut end = None;
+    let mut quiet = Duration::ZERO;
+    let mut is_waiting = true;
     connection.send(&passive_declare(name))?;
     loop {
         interrupt.check()?;
@@ -116,7 +118,8 @@ impl<'a> Reader<'a> {
                 Event::Idle => {
                     self.interrupt.check()?;
                     stalled += POLL_INTERVAL;
-                    let (next, end) = (self.next, self.end);
+                    let next = self.next;
+                    let end = self.end;
                     ensure!(
                         stalled < STALL_TIMEOUT,
                         "the old broker does not deliver the offsets from {next} to {end}"
@@ -130,7 +133,9 @@ impl<'a> Reader<'a> {
 
     /// Fails if retention may have caused a gap among the offsets read since the previous call.
     pub(super) fn check_gaps(&mut self) -> anyhow::Result<()> {
-        let (endpoint, queue, interrupt) = (self.endpoint, self.queue, self.interrupt);
+        let endpoint = self.endpoint;
+        let queue = self.queue;
+        let interrupt = self.interrupt;
         self.gaps.check(|| {
             let mut probe = Reader::open(endpoint, queue, None, u64::MAX, interrupt)?;
             let (oldest, _) = probe.next()?.context("the old stream has no oldest message")?;
@@ -186,7 +191,8 @@ fn consume(
 ) -> anyhow::Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert(OFFSET.into(), start);
-    let (queue, consumer_tag) = (short_string(name), short_string(tag));
+    let queue = short_string(name);
+    let consumer_tag = short_string(tag);
     let consume = basic::Consume { queue, consumer_tag, arguments, ..basic::Consume::default() };
     Ok(connection.send(&AMQPClass::Basic(basic::AMQPMethod::Consume(consume)))?)
 }

@@ -15,8 +15,8 @@ pub(super) async fn change_all(
     request: &QueueChangeRequest,
 ) -> anyhow::Result<()> {
     let queues = matching_queues(options, pattern).await?;
-    let (n_started, reports) = (Cell::new(0), RefCell::default());
-    let batch = Batch { options, request, queues, n_started, reports };
+    let batch =
+        Batch { options, request, queues, n_started: Cell::new(0), reports: RefCell::default() };
     // Concurrent changes share their disk writes.
     let workers = async { tokio::join!(batch.work(), batch.work(), batch.work(), batch.work()) };
     Box::pin(workers).await;

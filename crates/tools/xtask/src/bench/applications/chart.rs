@@ -43,7 +43,8 @@ pub(super) fn svg(results: &Results) -> String {
 }
 
 fn legend(brokers: &[String]) -> Vec<String> {
-    let (mut elements, mut x) = (Vec::new(), BARS_X);
+    let mut elements = Vec::new();
+    let mut x = BARS_X;
     for (broker, name) in brokers.iter().enumerate() {
         elements.push(bar(x, 6, 12, broker));
         elements.push(text(x + 18, 17, r#" font-size="14" font-weight="bold""#, name));

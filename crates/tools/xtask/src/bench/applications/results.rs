@@ -67,7 +67,8 @@ impl Row {
         let median = |field: fn(Cpu) -> f64| {
             self.spread(|round| round[broker]?.cpu.map(field)).map(|spread| spread.median())
         };
-        let (user, system) = (median(|cpu| cpu.user_us)?, median(|cpu| cpu.system_us)?);
+        let user = median(|cpu| cpu.user_us)?;
+        let system = median(|cpu| cpu.system_us)?;
         let switches = median(|cpu| cpu.switches)?;
         Some(format!("{} + {} µs, {switches:.2}", round(user), round(system)))
     }

@@ -24,7 +24,9 @@ pub(super) struct Counts {
 impl Counts {
     pub(super) fn parse(dump: &str) -> anyhow::Result<Self> {
         ensure!(dump.contains("\nevents: Ir sysCount"), "the dump has other events than expected");
-        let (mut counts, mut function, mut callee) = (Self::default(), "", "");
+        let mut counts = Self::default();
+        let mut function = "";
+        let mut callee = "";
         let mut lines = dump.lines();
         while let Some(line) = lines.next() {
             if let Some(name) = line.strip_prefix("fn=") {

@@ -65,7 +65,8 @@ impl Backlog {
         fx: &mut Effects,
     ) {
         for at in 0..log.messages.len() {
-            let (priority, end) = (log.messages[at].priority, log.messages[at].next());
+            let priority = log.messages[at].priority;
+            let end = log.messages[at].next();
             let known = before.iter().find(|(own, _)| *own == priority);
             let first = known.map_or(0, |(_, next)| *next);
             while let Some(range) = log.messages[at].first_ready(first..end) {

@@ -52,7 +52,8 @@ impl GroupKey {
     fn whole(is_negative: bool, magnitude: u64) -> Self {
         // Room for a sign and the 20 digits of the largest magnitude.
         let mut text = [b'-'; 21];
-        let (mut start, mut rest) = (text.len(), magnitude);
+        let mut start = text.len();
+        let mut rest = magnitude;
         while rest > 0 || start == text.len() {
             start -= 1;
             text[start] = b'0' + (rest % 10) as u8;

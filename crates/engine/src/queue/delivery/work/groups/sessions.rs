@@ -239,7 +239,8 @@ impl Sessions {
         skip: u32,
         top: u32,
     ) -> Vec<SessionId> {
-        let (mut indexed, mut stored) = (self.index.ids().peekable(), states.ids().peekable());
+        let mut indexed = self.index.ids().peekable();
+        let mut stored = states.ids().peekable();
         let merged = std::iter::from_fn(|| {
             let next = *indexed.peek().into_iter().chain(stored.peek()).min()?;
             indexed.next_if_eq(&next);

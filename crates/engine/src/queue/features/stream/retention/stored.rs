@@ -41,7 +41,8 @@ impl Segments {
     /// Returns the stored form for a stream whose next position is `next`.
     pub(in crate::queue) fn stored(&self, next: u64) -> StoredSegments {
         let per_entry = self.full.len().div_ceil(STREAM_SEGMENTS_STORED_MAX);
-        let (mut segments, mut bytes) = (Vec::new(), 0);
+        let mut segments = Vec::new();
+        let mut bytes = 0;
         for (at, Segment { bytes: own, last_at, .. }) in self.full.iter().copied().enumerate() {
             bytes += own;
             if (at + 1).is_multiple_of(per_entry) || at + 1 == self.full.len() {
@@ -64,7 +65,8 @@ impl Segments {
         format: QueueFormat,
         now: Timestamp,
     ) -> Self {
-        let (mut segments, (first, next)) = (Self::default(), stream::offsets(messages));
+        let mut segments = Self::default();
+        let (first, next) = stream::offsets(messages);
         let Some(level) = messages.level_mut(LEVEL) else { return segments };
         let marks = level.marks.take();
         let counts = marks.iter().flat_map(|marks| marks.all_returns());

@@ -24,7 +24,8 @@ use std::sync::Arc;
 /// first error.
 #[doc(hidden)]
 pub fn read_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, QueueOp), Corrupt>> + '_ {
-    let (mut ops, mut none) = (Ops::new(bytes), CommitRecordReader::default());
+    let mut ops = Ops::new(bytes);
+    let mut none = CommitRecordReader::default();
     std::iter::from_fn(move || ops.read(&mut none))
 }
 
@@ -58,7 +59,8 @@ pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
     if reader.byte().ok()? != PUBLISH_CHUNK {
         return None;
     }
-    let (_number, _time) = (reader.varint().ok()?, reader.varint().ok()?);
+    let _number = reader.varint().ok()?;
+    let _time = reader.varint().ok()?;
     let start = reader.position();
     let (first, n) = read_chunk_head(&mut reader).ok()?;
     Some(LoggedChunk { first, n, bytes: start..op.len(), bodies: None })
@@ -70,10 +72,12 @@ pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
 pub fn find_publish(op: &[u8]) -> Option<(Timestamp, u32)> {
     let mut reader = Reader::new(op);
     reader.version(VERSION).ok()?;
-    let (kind, _number) = (reader.byte().ok()?, reader.varint().ok()?);
+    let kind = reader.byte().ok()?;
+    let _number = reader.varint().ok()?;
     match kind {
         PUBLISH => {
-            let (_level, _first) = (reader.byte().ok()?, reader.varint().ok()?);
+            let _level = reader.byte().ok()?;
+            let _first = reader.varint().ok()?;
             Some((Timestamp(reader.varint().ok()?), reader.varint_u32().ok()?))
         }
         PUBLISH_CHUNK => {
@@ -192,12 +196,14 @@ pub(in crate::queue) fn read_message_reason(
 
 /// Decodes the output of [`write_amended`](super::write_amended).
 pub(in crate::queue) fn read_amended(reader: &mut Reader<'_>) -> Result<(Seq, Box<[u8]>), Corrupt> {
-    let (at, len) = (read_position(reader)?, reader.count(1)?);
+    let at = read_position(reader)?;
+    let len = reader.count(1)?;
     Ok((at, reader.take(len)?.into()))
 }
 
 fn read_position(reader: &mut Reader<'_>) -> Result<Seq, Corrupt> {
-    let (level, index) = (reader.byte()?, reader.varint()?);
+    let level = reader.byte()?;
+    let index = reader.varint()?;
     Ok(checked_range(reader, level, index, 1)?.first)
 }
 
@@ -244,7 +250,8 @@ fn read_chunk_shared(
     let at = Timestamp(reader.varint()?);
     let found = record.bodies(reader.varint()?, reader.varint()?);
     let found = found.ok_or_else(|| reader.corrupt("shared bodies are outside the record"))?;
-    let (location, mut bodies) = (found.0, Reader::sharing(&found.1));
+    let location = found.0;
+    let mut bodies = Reader::sharing(&found.1);
     let start = reader.position();
     let (first, block) = read_chunk(reader, Some(&mut bodies))?;
     if !bodies.is_at_end() {
@@ -278,7 +285,8 @@ fn read_ranges<'a, 'b>(
 
 fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Corrupt> {
     let level = reader.byte()?;
-    let (first, n) = (reader.varint()?, reader.varint_u32()?);
+    let first = reader.varint()?;
+    let n = reader.varint_u32()?;
     let range = checked_range(reader, level, first, n)?;
     if range.n > 0 { Ok(range) } else { Err(reader.corrupt("empty range")) }
 }

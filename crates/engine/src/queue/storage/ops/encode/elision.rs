@@ -53,7 +53,8 @@ impl Elision {
 
     fn published(&mut self, first: Seq) {
         if self.level(first.level()).is_none() {
-            let (priority, from) = (first.level(), first.index());
+            let priority = first.level();
+            let from = first.index();
             self.levels.push(ElisionLevel { priority, from, done: RangeSet::new() });
         }
     }

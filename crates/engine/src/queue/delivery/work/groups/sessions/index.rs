@@ -140,7 +140,8 @@ impl SessionIndex {
     }
 
     fn add_piece(&mut self, level: &Level, piece: Piece<'_>) {
-        let (mut live, marks) = (Vec::new(), level.marks.as_deref());
+        let mut live = Vec::new();
+        let marks = level.marks.as_deref();
         level.live_parts(piece.positions(), &mut live);
         let is_letter = |at: &u64| marks.is_some_and(|marks| marks.death(*at).is_some());
         for position in live.into_iter().flatten().filter(|at| !is_letter(at)) {
