@@ -58,6 +58,8 @@ pub(crate) struct Transients {
     transfers: Transfers,
     pub(super) expected: Expected,
     is_fenced: bool,
+    /// Whether this node has been fenced at any time since its last lease renewal.
+    was_fenced_in_lease: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
     /// Whether this node was in sync at its last lease renewal, and has not been fenced since.
@@ -223,6 +225,7 @@ impl RegistryUpdate<'_> {
         let (members, is_fenced) =
             self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
         self.state.is_fenced = is_fenced;
+        self.state.was_fenced_in_lease |= is_fenced;
         let has_changed = self.state.registry.set_members(members);
         if has_changed {
             self.recheck_queues();
@@ -379,8 +382,13 @@ impl TransientSync {
                 update.state.registry.settle_due(update.topology, now)
             });
         }
+        let is_interrupted;
         {
             let state = &mut *self.transients.lock();
+            // A fenced node is not fenced again when it loses contact. Only its lease shows that.
+            let has_lapsed = state.lease_until != Timestamp(0) && state.lease_until <= now;
+            is_interrupted = has_lapsed && state.was_fenced_in_lease;
+            state.was_fenced_in_lease = state.is_fenced;
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
@@ -388,6 +396,9 @@ impl TransientSync {
             if state.registry.is_replicated() {
                 self.gossip(state);
             }
+        }
+        if is_interrupted {
+            self.state.note_interruption();
         }
         self.acks.release_waiters();
     }

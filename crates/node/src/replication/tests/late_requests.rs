@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::queue::lookup::Lookup;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
 use leveret_engine::{Command, QueueDeclare};
@@ -99,6 +100,29 @@ fn purge_that_was_unread_during_a_fence_is_refused_and_its_retry_runs() {
     world.pump();
     world.run_for(1_000);
     assert!(matches!(client.answer(), Answer::Purged(Ok(2))));
+}
+
+#[test]
+fn purge_on_a_node_that_is_already_fenced_ends_with_its_lease() {
+    let (mut world, queue) = mirrored(1);
+    let node = Arc::clone(world.node(LATE).unwrap());
+    let me = node.membership().unwrap();
+    let n_before = node.state().n_interruptions();
+    world.command(ClusterCommand::Fence {
+        node: me.node,
+        incarnation: me.incarnation,
+        lease_over: false,
+    });
+    while node.state().n_interruptions() == n_before {
+        world.run_for(1);
+    }
+    let mut client = cut_off(&mut world);
+    client.call(Call::Purge { queue });
+    world.run_for(6_000);
+    assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+    heal(&mut world);
+    assert!(matches!(client.answer(), Answer::Purged(Err(_))));
+    assert_eq!(drain(&mut world, queue), [1, 2]);
 }
 
 #[test]
