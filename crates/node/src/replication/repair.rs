@@ -416,16 +416,28 @@ struct Inspection {
     is_awaited: bool,
 }
 
-/// Tells a queue that its chunk is damaged. Returns `None` if the chunk is obsolete.
+/// Tells a queue that its chunk is damaged. Returns `None` if the chunk is obsolete, or its queue
+/// is deleted.
 fn inspect(cell: &QueueCell, key: ChunkKey, fault: ReadFault) -> Option<Inspection> {
     let mut queue = cell.queue.lock();
-    if cell.journal.is_deleted() || cell.journal.slot() != Some(key.slot) {
+    if cell.journal.slot() != Some(key.slot) {
         return None;
     }
     let id = chunk_id(key);
     let chunk = queue.log().live_chunk(id)?;
     if fault != ReadFault::Transient {
         queue.log_mut().mark_damaged(id);
+    }
+    if cell.journal.is_deleted() {
+        if fault != ReadFault::Transient && queue.log().awaits_chunk(id) {
+            tracing::error!(
+                vhost = &**queue.vhost(), queue = &**queue.name(), chunk = %key,
+                "a chunk of a deleted queue is damaged, and its dead letters are lost. Check the disk"
+            );
+        }
+        // A closed queue repeats the read for its last dead letters, or skips a damaged chunk.
+        queue.log_mut().abandon_load(id);
+        return None;
     }
     if !queue.is_leader() {
         queue.log_mut().abandon_load(id);

@@ -34,7 +34,7 @@ impl LastLetters {
     }
 
     /// Hands out up to `n_max` letters and returns their positions. Stops at a letter that is paged
-    /// out, and requests its chunk.
+    /// out, and requests its chunk. The letters of a damaged chunk stay behind.
     pub(in crate::queue) fn send(
         &mut self,
         mut n_max: u64,
@@ -50,11 +50,15 @@ impl LastLetters {
             let Some(level) = messages.level_mut(*priority) else {
                 unreachable!("a closed queue keeps its levels");
             };
-            if level.needs_load(range.start) {
-                level.request_chunks(range.start, 1, &mut fx.loads);
-                break;
-            }
-            if let Some(run) = route.send_leading(level, range, n_max, fx) {
+            if let Some(slot) = level.slot(range.start)
+                && slot.is_paged_out()
+            {
+                if !slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.is_damaged) {
+                    level.request_chunks(range.start, 1, &mut fx.loads);
+                    break;
+                }
+                range.start = range.end.min(slot.positions().end);
+            } else if let Some(run) = route.send_leading(level, range, n_max, fx) {
                 n_max -= u64::from(run.n);
                 sent.push(run);
             }

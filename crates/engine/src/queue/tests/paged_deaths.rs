@@ -124,6 +124,19 @@ fn closed_queue_sends_paged_out_rejects_in_order_and_drops_the_rest() {
 }
 
 #[test]
+fn closed_queue_sends_the_letters_behind_a_damaged_chunk() {
+    let (mut bench, _) = rejected_behind_a_read();
+    let Bench { queue, fx, now, .. } = &mut bench;
+    let mut letters = queue.close_with_letters(DropCause::QueueDeleted, *now, fx).unwrap();
+    queue.log_mut().mark_damaged(fx.loads.pop().unwrap());
+    let sent = queue.log_mut().send_last_letters(&mut letters, 9, fx);
+    queue.forget_letters(sent, fx);
+    assert!(letters.is_empty());
+    assert_eq!(queue.n_messages(), 1);
+    assert_eq!(bench.deaths(), [(1, "rejected")]);
+}
+
+#[test]
 fn deletion_counts_the_rejects_that_wait_for_a_chunk_once() {
     for sends_in_steps in [false, true] {
         let (mut bench, _) = rejected_behind_a_read();
