@@ -7,6 +7,7 @@
 //! | `connection` | implements the shell's `Wire`: the frames and the phases of a connection |
 //! | `handshake` | reads the version, heart-beats, credentials and vhost of a CONNECT |
 //! | `session` | executes the frames of an open connection, in order |
+//! | `context` | the state that a frame borrows from its connection |
 //! | `responses` | holds back receipts until the earlier messages are confirmed |
 //! | `subscriptions`, `transactions` | the state that those frames leave |
 //! | `usage` | the memory of each vhost's transactions |

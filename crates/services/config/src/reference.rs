@@ -12,7 +12,7 @@ pub use super::schema::schema;
 const HEAD: &str = "\
 # Configuration reference
 
-<!-- Generated from the doc comments in crates/services/config/src/model.rs. To update: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-server --lib up_to_date -->
+<!-- Generated from the doc comments in crates/services/config and crates/protocols/settings. To update: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-server --lib up_to_date -->
 
 Every key has a default, so a broker runs without any configuration.
 Settings come from these sources, and each one overrides those above it:
