@@ -19,8 +19,8 @@
 //! | [`browse`] | reads the messages of a queue without changing it |
 //! | `queue/coordinator` | [`Queue`], which joins a log with its delivery |
 //! | `queue/delivery/deliverer` | either kind of delivery |
-//! | `queue/delivery/work` | the delivery of classic and quorum queues |
 //! | `queue/delivery/stream` | the delivery of streams |
+//! | `queue/delivery/work` | the delivery of classic and quorum queues |
 //! | `queue/delivery` | consumers and their credit |
 //! | `queue/log` | the stored messages, and the ops that change them |
 //! | [`queue`] | the parts of the log |

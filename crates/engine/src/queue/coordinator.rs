@@ -16,6 +16,7 @@ use crate::ids::QueueId;
 use crate::queue::delivery::deliverer::Deliverer;
 use crate::queue::delivery::deliverer::Deliverer::{Stream, Work};
 use crate::queue::delivery::failover::ConsumerWait;
+use crate::queue::delivery::work::WorkDelivery;
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
 use crate::queue::identity::Identity;
@@ -129,7 +130,7 @@ impl Queue {
         let before = std::mem::replace(&mut self.log.settings, settings);
         match &mut self.delivery {
             Work(work) => work.follow_settings(&mut self.log, &before, now, fx),
-            Stream(stream) => stream.truncate(&mut self.log, now, fx),
+            Stream(stream) => stream.follow_settings(&mut self.log, &before, now, fx),
         }
     }
 
@@ -140,10 +141,10 @@ impl Queue {
         if !self.log.replica.is_leader() {
             return;
         }
-        match &mut self.delivery {
-            Work(work) => work.tick(&mut self.log, self.last_used, now, fx),
-            Stream(stream) => stream.tick(&mut self.log, now, fx),
+        if let Stream(stream) = &mut self.delivery {
+            stream.tick(&mut self.log, now, fx);
         }
+        self.delivery.with_work(|work| work.tick(&mut self.log, self.last_used, now, fx));
     }
 
     /// Returns the next time at which [`Self::tick`] has work, given the current state.
@@ -175,10 +176,8 @@ impl Queue {
     pub fn renew(&mut self, now: Timestamp) {
         // A declare that has waited has the time of its arrival.
         self.last_used = LastUse::at(self.last_used.time().max(now));
-        if let Work(work) = &mut self.delivery
-            && self.log.replica.consumer_wait() == ConsumerWait::None
-        {
-            work.cancel_auto_delete();
+        if self.log.replica.consumer_wait() == ConsumerWait::None {
+            self.delivery.with_work(WorkDelivery::cancel_auto_delete);
         }
     }
 
@@ -209,9 +208,7 @@ impl Queue {
 
     /// Records that a consumer was cancelled on a node that could not notify the leader.
     pub fn note_consumer_left(&mut self, fx: &mut Effects) {
-        if let Work(work) = &mut self.delivery {
-            work.note_consumer_left(&mut self.log, fx);
-        }
+        self.delivery.with_work(|work| work.note_consumer_left(&mut self.log, fx));
     }
 
     /// Stops deliveries to consumers and to `basic.get`, in any role of the replica. Publishes,
@@ -220,9 +217,7 @@ impl Queue {
     #[doc(hidden)]
     pub fn pause_deliveries(&mut self) {
         self.log.replica.set_paused(true);
-        if let Work(work) = &mut self.delivery {
-            work.cancel_auto_delete();
-        }
+        self.delivery.with_work(WorkDelivery::cancel_auto_delete);
         self.unassign_all();
     }
 

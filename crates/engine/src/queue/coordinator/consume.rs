@@ -172,7 +172,7 @@ impl Queue {
         self.last_used = LastUse::at(now);
         match &mut self.delivery {
             Work(work) => work.get(&mut self.log, now, fx),
-            Stream(_) => None,
+            Stream(stream) => stream.work_rules(now).get(&mut self.log, now, fx),
         }
     }
 
@@ -181,7 +181,7 @@ impl Queue {
         self.last_used = LastUse::at(now);
         match &mut self.delivery {
             Work(work) => work.get_no_ack(&mut self.log, now, fx),
-            Stream(_) => None,
+            Stream(stream) => stream.work_rules(now).get_no_ack(&mut self.log, now, fx),
         }
     }
 
@@ -189,8 +189,11 @@ impl Queue {
     /// being loaded or is behind expired ones, or delivery is disabled or held.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        matches!(&self.delivery, Work(work) if work.get_waits_for_head(&self.log))
-            || !self.log.replica.is_serving()
+        let waits = match self.delivery.work() {
+            Some(work) => work.get_waits_for_head(&self.log),
+            None => !self.log.replica.is_paused() && self.is_loading(),
+        };
+        waits || !self.log.replica.is_serving()
     }
 
     /// Whether a `basic.get` that found nothing may find a message once the settlements among the

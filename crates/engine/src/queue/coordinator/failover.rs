@@ -8,6 +8,7 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::deliverer::Deliverer::{Stream, Work};
 use crate::queue::delivery::failover;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
+use crate::queue::delivery::work::WorkDelivery;
 use crate::queue::delivery::work::claims::Holder;
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
@@ -44,14 +45,13 @@ impl Queue {
         match &mut self.delivery {
             Work(work) => work.catch_up(&mut self.log, now, fx),
             Stream(stream) => {
+                stream.with_work(|work| work.catch_up(&mut self.log, now, fx));
                 stream.review_all_groups(&mut self.log, now, fx);
                 stream.wake_all(&mut self.log, fx);
             }
         }
-        if self.log.replica.end_takeover()
-            && let Work(work) = &mut self.delivery
-        {
-            work.drop_excess(&mut self.log, fx);
+        if self.log.replica.end_takeover() {
+            self.delivery.with_work(|work| work.drop_excess(&mut self.log, fx));
         }
     }
 
@@ -81,9 +81,7 @@ impl Queue {
     /// leader.
     pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         self.log.clear();
-        if let Work(work) = &mut self.delivery {
-            work.reset(now);
-        }
+        self.delivery.reset(&self.log, now);
         self.set_log(log, now, fx);
         self.step_down(fx);
     }
@@ -105,7 +103,10 @@ impl Queue {
         self.log.emit_all(keys, fx, &mut self.delivery);
         match &mut self.delivery {
             Work(work) => work.take_over(&mut self.log, now, fx),
-            Stream(stream) => stream.take_over(&mut self.log, now, fx),
+            Stream(stream) => {
+                stream.with_work(|work| work.park_undelayed(&mut self.log, now, fx));
+                stream.take_over(&mut self.log, now, fx);
+            }
         }
     }
 
@@ -154,10 +155,10 @@ impl Queue {
         if has_changed {
             // Clients that the outage kept away get the whole of `x-expires` to come back.
             self.last_used = LastUse::at(now);
-            match &mut self.delivery {
-                Work(work) => work.review_consumer_wait(&mut self.log, now, fx),
-                Stream(stream) => stream.wake_all(&mut self.log, fx),
+            if let Stream(stream) = &mut self.delivery {
+                stream.wake_all(&mut self.log, fx);
             }
+            self.delivery.with_work(|work| work.review_consumer_wait(&mut self.log, now, fx));
         }
     }
 
@@ -210,10 +211,10 @@ impl Queue {
         self.log.replica.replace_consumer_wait(ConsumerWait::None);
         self.unassign_all();
         let mut specs = Vec::from_iter(self.consumers().map(|view| view.spec.clone()));
-        match &mut self.delivery {
-            Work(work) => work.cancel_auto_delete(),
-            Stream(stream) => specs.iter_mut().for_each(|spec| stream.write_position(spec)),
+        if let Stream(stream) = &self.delivery {
+            specs.iter_mut().for_each(|spec| stream.write_position(spec));
         }
+        self.delivery.with_work(WorkDelivery::cancel_auto_delete);
         self.delivery.forget_consumers();
         specs
     }

@@ -32,9 +32,9 @@ impl Queue {
             dead_bytes: self.log.parked.dead().bytes,
             delayed: self.log.parked.delayed().n,
             delayed_bytes: self.log.parked.delayed().bytes,
-            consumers: match &self.delivery {
-                Work(work) => work.consumer_count(&self.log),
-                Stream(_) => self.delivery.consumers().map_or(0, |all| all.len()),
+            consumers: match self.delivery.work() {
+                Some(work) => work.consumer_count(self.delivery.consumers(), &self.log),
+                None => self.delivery.consumers().map_or(0, |all| all.len()),
             },
         }
     }

@@ -137,9 +137,7 @@ impl Queue {
     /// too small for the next letter denies it.
     #[doc(hidden)]
     pub fn grant_letters(&mut self, bytes: u64, now: Timestamp, fx: &mut Effects) {
-        if let Work(work) = &mut self.delivery {
-            work.grant_letters(&mut self.log, bytes, now, fx);
-        }
+        self.delivery.with_work(|work| work.grant_letters(&mut self.log, bytes, now, fx));
     }
 
     /// Closes a leader that has unsent at-most-once dead letters, and drops its other messages with
@@ -209,8 +207,6 @@ impl Queue {
             fx,
             &mut self.delivery,
         );
-        if let Work(work) = &mut self.delivery {
-            work.delete_if_abandoned(&mut self.log, fx);
-        }
+        self.delivery.with_work(|work| work.delete_if_abandoned(&mut self.log, fx));
     }
 }

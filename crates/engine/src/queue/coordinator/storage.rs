@@ -49,10 +49,11 @@ impl Queue {
             return;
         }
         let first_expiry = self.log.ops.mark_visible(upto, &mut self.log.messages, fx);
-        match &mut self.delivery {
-            Work(work) => work.serve_visible(&mut self.log, expired_by(first_expiry, now), fx),
-            Stream(stream) => stream.wake_all(&mut self.log, fx),
+        if let Stream(stream) = &mut self.delivery {
+            stream.wake_all(&mut self.log, fx);
         }
+        self.delivery
+            .with_work(|work| work.serve_visible(&mut self.log, expired_by(first_expiry, now), fx));
     }
 
     /// Marks the ops up to `upto` as durable: persistent messages are confirmed, the groups of
@@ -118,6 +119,7 @@ impl Queue {
             Work(work) => work.recover(&mut self.log, now, fx),
             Stream(stream) => {
                 stream.take_over(&mut self.log, now, fx);
+                stream.with_work(|work| work.recover(&mut self.log, now, fx));
                 stream.wake_all(&mut self.log, fx);
             }
         }
@@ -207,9 +209,7 @@ impl Queue {
             &self.log.settings,
         ) {
             self.log.disk.count_read();
-            if let Work(work) = &mut self.delivery {
-                work.park_undelayed(&mut self.log, now, fx);
-            }
+            self.delivery.with_work(|work| work.park_undelayed(&mut self.log, now, fx));
             self.log.send_dead_letters(fx);
             return true;
         }
@@ -288,7 +288,10 @@ impl Queue {
         if self.log.replica.is_leader() && !self.log.is_closed() {
             match &mut self.delivery {
                 Work(work) => work.resume_after_load(&mut self.log, now, fx),
-                Stream(stream) => stream.wake_all(&mut self.log, fx),
+                Stream(stream) => {
+                    stream.with_work(|work| work.resume_after_load(&mut self.log, now, fx));
+                    stream.wake_all(&mut self.log, fx);
+                }
             }
         }
     }

@@ -48,8 +48,45 @@ impl Observer for Deliverer {
 impl Deliverer {
     pub(in crate::queue) fn new(settings: &EffectiveSettings, now: Timestamp) -> Self {
         match settings.stream {
-            Some(_) => Self::Stream(Box::default()),
+            Some(_) => Self::Stream(Box::new(StreamDelivery::new(settings, now))),
             None => Self::Work(WorkDelivery::new(settings, now)),
+        }
+    }
+
+    /// Returns the rules of a work queue, if they apply. Those of a stream lack its consumers.
+    #[inline]
+    pub(in crate::queue) fn work(&self) -> Option<&WorkDelivery> {
+        match self {
+            Self::Work(work) => Some(work),
+            Self::Stream(stream) => stream.work.as_deref(),
+        }
+    }
+
+    /// Runs a rule of a work queue, if such rules apply.
+    #[inline]
+    pub(in crate::queue) fn with_work(&mut self, rule: impl FnOnce(&mut WorkDelivery)) {
+        match self {
+            Self::Work(work) => rule(work),
+            Self::Stream(stream) => {
+                stream.with_work(rule);
+            }
+        }
+    }
+
+    /// Follows a log that has been cleared, and has thereby taken the kind of its settings.
+    pub(in crate::queue) fn reset(&mut self, log: &Log, now: Timestamp) {
+        if matches!(self, Self::Stream(_)) != log.settings.stream.is_some() {
+            let consumers = self.consumer_slot().take();
+            *self = Self::new(&log.settings.clone().into(), now);
+            *self.consumer_slot() = consumers;
+        }
+        self.with_work(|work| work.reset(now));
+    }
+
+    fn consumer_slot(&mut self) -> &mut Option<Box<Consumers>> {
+        match self {
+            Self::Work(work) => &mut work.consumers,
+            Self::Stream(stream) => &mut stream.consumers,
         }
     }
 
@@ -87,9 +124,9 @@ impl Deliverer {
     }
 
     pub(in crate::queue) fn length_limits<'a>(&'a self, log: &'a Log) -> LengthLimits<'a> {
-        match self {
-            Self::Work(work) => work.length_limits(log),
-            Self::Stream(_) => LengthLimits::of(log),
+        match self.work() {
+            Some(work) => work.length_limits_for(self.consumers(), log),
+            None => LengthLimits::of(log),
         }
     }
 
@@ -120,7 +157,7 @@ impl Deliverer {
     ) {
         match self {
             Self::Work(work) => work.publish(log, batch, attempt, now, fx),
-            Self::Stream(stream) => stream.publish(log, batch, now, fx),
+            Self::Stream(stream) => stream.publish(log, batch, attempt, now, fx),
         }
     }
 
@@ -135,13 +172,8 @@ impl Deliverer {
     /// Forgets the unacknowledged messages, which all become ready. Otherwise a redelivered message
     /// would count twice against its consumer's prefetch, but be settled only once.
     pub(in crate::queue) fn end_term(&mut self) {
-        let consumers = match self {
-            Self::Work(work) => {
-                work.end_term();
-                &mut work.consumers
-            }
-            Self::Stream(stream) => &mut stream.consumers,
-        };
+        self.with_work(WorkDelivery::end_term);
+        let consumers = self.consumer_slot();
         if let Some(consumers) = consumers {
             consumers.clear_unacked();
         }
@@ -155,7 +187,7 @@ impl Deliverer {
         }
         match self {
             Self::Work(work) => work.forget_consumers(),
-            Self::Stream(stream) => **stream = StreamDelivery::default(),
+            Self::Stream(stream) => stream.forget_consumers(),
         }
     }
 }

@@ -19,15 +19,18 @@ use crate::ids::{Seq, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::delivery::consumers::Consumers;
+use crate::queue::delivery::work::WorkDelivery;
 use crate::queue::effects::{Effects, PublishBatch};
 use crate::queue::features::last_use::LastUse;
 use crate::queue::features::stream::LEVEL;
+use crate::queue::log::append::Attempt;
 use crate::queue::log::{Log, Observer};
 use crate::queue::ranges::push_seq_ranges;
 use crate::queue::storage::messages::transition::Transition;
 use crate::queue::storage::ops::{DiskFootprint, DropReason, QueueOp};
 use crate::queue::storage::paging::Needs;
 use crate::record::sections::SectionKind;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use groups::ConsumerGroups;
 use leveret_model::behaviour::Behaviour;
@@ -38,6 +41,9 @@ pub(in crate::queue) struct StreamDelivery {
     /// `None` while the stream has no consumers.
     pub(super) consumers: Option<Box<Consumers>>,
     groups: ConsumerGroups,
+    /// The rules of a work queue, which the released API also applies to a stream. `None` until
+    /// the stream has a setting of a work queue, or a message is fetched from it.
+    pub(super) work: Option<Box<WorkDelivery>>,
 }
 
 /// A reader finds removed messages when it reaches them.
@@ -48,11 +54,41 @@ impl Observer for StreamDelivery {
 }
 
 impl StreamDelivery {
+    pub(super) fn new(settings: &QueueSettings, now: Timestamp) -> Self {
+        let work = needs_work_rules(settings).then(|| Box::new(WorkDelivery::for_stream(now)));
+        Self { work, ..Self::default() }
+    }
+
+    pub(in crate::queue) fn follow_settings(
+        &mut self,
+        log: &mut Log,
+        before: &QueueSettings,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if needs_work_rules(&log.settings) {
+            self.work_rules(now);
+        }
+        if log.settings.quorum_consumers != before.quorum_consumers
+            || log.settings.single_active_consumer != before.single_active_consumer
+        {
+            self.wake_all(log, fx);
+        }
+        self.truncate(log, now, fx);
+        self.with_work(|work| work.follow_settings(log, before, now, fx));
+    }
+
+    pub(super) fn forget_consumers(&mut self) {
+        self.consumers = None;
+        self.groups = ConsumerGroups::default();
+    }
+
     /// Publishes a batch that has passed the [admission](crate::queue::log::admission).
     pub(super) fn publish(
         &mut self,
         log: &mut Log,
         batch: PublishBatch,
+        attempt: Attempt,
         now: Timestamp,
         fx: &mut Effects,
     ) {
@@ -65,6 +101,15 @@ impl StreamDelivery {
         }
         block.stamp(now);
         self.drop_compacted(log, &block, fx);
+        if self.work.is_some() {
+            return self.publish_within_limits(
+                log,
+                PublishBatch { block, confirms },
+                attempt,
+                now,
+                fx,
+            );
+        }
         if block.is_redelivered() && log.messages.ready().n == 0 && self.has_ready_consumer(log) {
             block.hide_redelivered();
         }
@@ -75,6 +120,9 @@ impl StreamDelivery {
     }
 
     pub(in crate::queue) fn purge(&mut self, log: &mut Log, fx: &mut Effects) -> u64 {
+        if let Some(n) = self.with_work(|work| work.purge(log, fx)) {
+            return n;
+        }
         // The ready ranges of a stream include holes, which are no messages.
         log.emit_purge(log.messages.ready().n, log.messages.ready_and_delayed(), fx, self)
     }
@@ -171,4 +219,55 @@ impl StreamDelivery {
             log.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx, self);
         }
     }
+}
+
+/// The rules of a work queue.
+impl StreamDelivery {
+    /// Returns the rules, without the consumers. They apply from now on.
+    pub(in crate::queue) fn work_rules(&mut self, now: Timestamp) -> &mut WorkDelivery {
+        self.work.get_or_insert_with(|| Box::new(WorkDelivery::for_stream(now)))
+    }
+
+    /// Runs a rule, if the rules apply, and lends it the consumers.
+    #[inline]
+    pub(in crate::queue) fn with_work<T>(
+        &mut self,
+        rule: impl FnOnce(&mut WorkDelivery) -> T,
+    ) -> Option<T> {
+        let work = self.work.as_deref_mut()?;
+        work.consumers = self.consumers.take();
+        let result = rule(work);
+        self.consumers = work.consumers.take();
+        Some(result)
+    }
+
+    #[cold]
+    fn publish_within_limits(
+        &mut self,
+        log: &mut Log,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if self.with_work(|work| work.store(log, batch, attempt, now, fx)) == Some(true) {
+            self.wake_all(log, fx);
+            self.truncate(log, now, fx);
+            self.with_work(|work| work.drop_excess(log, fx));
+        }
+    }
+}
+
+/// Whether a stream has a setting that only the rules of a work queue apply.
+fn needs_work_rules(settings: &QueueSettings) -> bool {
+    settings.max_length.is_some()
+        || settings.max_length_bytes.is_some()
+        || settings.expires.is_some()
+        || settings.auto_delete
+        || settings.dead_letter.is_some()
+        || settings.delays_for.is_some()
+        || settings.max_priority.is_some()
+        || settings.message_ttl.is_some()
+        || settings.quorum_consumers
+        || settings.single_active_consumer
 }

@@ -84,6 +84,13 @@ impl WorkDelivery {
         }
     }
 
+    /// Creates the rules for a stream, which neither assign messages nor run their TTLs.
+    pub(super) fn for_stream(now: Timestamp) -> Self {
+        let mut work = Self::new(&QueueSettings::default().into(), now);
+        work.backlog.is_of_stream = true;
+        work
+    }
+
     /// Applies the settings that are not stored.
     pub(in crate::queue) fn configure(
         &mut self,
@@ -300,7 +307,7 @@ impl WorkDelivery {
         let until = last_used.time().plus(expires);
         if log.replica.is_paused()
             || !log.replica.knows_consumers()
-            || self.consumer_count(log) > 0
+            || self.consumer_count(self.consumers.as_deref(), log) > 0
             || self.owes_dead_letters(log)
         {
             return None;

@@ -21,7 +21,11 @@ use bytes::Bytes;
 /// Counts.
 impl Log {
     pub(in crate::queue) fn n_messages(&self) -> u64 {
-        let outstanding = self.messages.unacked().n + self.messages.in_flight().n;
+        let outstanding = if self.tables.stream().is_some() {
+            0
+        } else {
+            self.messages.unacked().n + self.messages.in_flight().n
+        };
         self.messages.ready().n + outstanding + self.parked.dead().n + self.parked.delayed().n
     }
 

@@ -5,6 +5,7 @@ mod groups;
 mod length;
 mod random;
 mod tracking;
+mod work_rules;
 
 use super::disk::Disk;
 use super::support::{ALL, Draft, batch, confirmed, drafts, numbers, queue, spec};

@@ -50,7 +50,12 @@ impl StreamDelivery {
             reader.is_held = true;
             self.groups.join(&spec, membership, reader.next(), &adopted, now);
         }
-        let consumers = self.consumers.get_or_insert_default();
+        let consumers = self.consumers.get_or_insert_with(|| {
+            Box::new(Consumers::new(
+                log.settings.single_active_consumer,
+                log.settings.quorum_consumers,
+            ))
+        });
         consumers.add(spec, reader);
         failover::restore(Some(consumers), id, &adopted, resumed);
         self.review_groups(log, now, fx);
@@ -92,6 +97,7 @@ impl StreamDelivery {
     ) -> bool {
         let Some(consumers) = &mut self.consumers else { return false };
         let Some(key) = consumers.key(consumer) else { return false };
+        let is_link = consumers.is_link(consumer);
         if !consumers.leave(key, hand_over) {
             return false;
         }
@@ -100,6 +106,12 @@ impl StreamDelivery {
         self.consumers.take_if(|consumers| consumers.is_vacant());
         self.groups.leave(consumer, now);
         self.review_groups(log, now, fx);
+        self.with_work(|work| {
+            if was_last && !is_link {
+                work.note_consumer_left(log, fx);
+            }
+            work.drop_excess(log, fx);
+        });
         was_last
     }
 

@@ -34,12 +34,16 @@ pub(in crate::queue) struct Backlog {
     pub(super) latency: LatencySampler,
     /// Whether delivery waits until expired messages at the head are dead-lettered.
     pub(super) head_waits: bool,
+    /// Whether the messages are those of a stream, whose expiry times hold their arrival.
+    pub(super) is_of_stream: bool,
 }
 
 impl Observer for Backlog {
     #[inline]
     fn on_append(&mut self, first: Seq, now: Timestamp) {
-        self.latency.on_published(first, now);
+        if !self.is_of_stream {
+            self.latency.on_published(first, now);
+        }
     }
 
     #[inline(always)]

@@ -164,8 +164,7 @@ impl WorkDelivery {
     /// consumer with unsettled messages, and each unsettled `basic.get`. With single active
     /// consumer it does not count the waiting consumers.
     // rabbitmq: seen with 4.3 and 3.10
-    pub(in crate::queue) fn consumer_count(&self, log: &Log) -> u32 {
-        let consumers = self.consumers.as_ref();
+    pub(in crate::queue) fn consumer_count(&self, consumers: Option<&Consumers>, log: &Log) -> u32 {
         if !log.settings.quorum_consumers {
             return consumers.map_or(0, |consumers| consumers.len());
         }
@@ -221,7 +220,10 @@ impl WorkDelivery {
         if log.messages.ready().n == 0 || !log.replica.may_deliver() || log.ops.waits_for_hidden() {
             return;
         }
-        if log.replica.holds_deliveries() || self.awaits_predecessor(log) {
+        if log.replica.holds_deliveries()
+            || self.awaits_predecessor(log)
+            || self.backlog.is_of_stream
+        {
             return;
         }
         let Some(consumers) = self.consumers.as_deref_mut() else { return };

@@ -2,6 +2,7 @@
 
 use super::WorkDelivery;
 use crate::block::Block;
+use crate::queue::delivery::consumers::Consumers;
 use crate::queue::delivery::work::limits::{Cut, LengthLimits, is_long};
 use crate::queue::effects::{Effects, PublishBatch};
 use crate::queue::features::expiry::{expired_by, first_expiry};
@@ -26,9 +27,24 @@ impl WorkDelivery {
         now: Timestamp,
         fx: &mut Effects,
     ) {
+        if self.store(log, batch, attempt, now, fx) {
+            self.enforce_limits(log, now, fx);
+        }
+    }
+
+    /// Appends and assigns the messages that fit. Returns whether the limits must be enforced.
+    #[inline(always)]
+    pub(in crate::queue::delivery) fn store(
+        &mut self,
+        log: &mut Log,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
         let PublishBatch { mut block, confirms } = batch;
         if block.is_empty() {
-            return;
+            return false;
         }
         let mut is_full_of_scheduled = false;
         if log.schedules_messages() {
@@ -58,7 +74,7 @@ impl WorkDelivery {
         if is_full && !block.any_admitted() {
             log.refuse_records(&block, 0..block.len(), &confirms, fx);
             log.discards.counts_mut().refused += u64::from(block.len());
-            return;
+            return false;
         }
         let before = drops_undelivered(log).then(|| log.next_positions());
         let one_by_one =
@@ -81,7 +97,7 @@ impl WorkDelivery {
         if let Some(before) = before {
             self.backlog.drop_undelivered(log, &before, fx);
         }
-        self.enforce_limits(log, now, fx);
+        true
     }
 
     /// Accepts the messages that fit and refuses the others. Accepted messages are assigned before
@@ -158,10 +174,19 @@ impl WorkDelivery {
 
     #[inline]
     pub(in crate::queue) fn length_limits<'a>(&'a self, log: &'a Log) -> LengthLimits<'a> {
+        self.length_limits_for(self.consumers.as_deref(), log)
+    }
+
+    #[inline]
+    pub(in crate::queue::delivery) fn length_limits_for<'a>(
+        &self,
+        consumers: Option<&'a Consumers>,
+        log: &'a Log,
+    ) -> LengthLimits<'a> {
         // Hidden messages may turn out to wait for their groups, and only a drop corrects that.
         let may_claim = !self.backlog.has_groups() || log.settings.overflow == Overflow::DropHead;
         let is_served = may_claim && log.replica.may_deliver();
-        let takers = if is_served { self.consumers.as_deref() } else { None };
+        let takers = if is_served { consumers } else { None };
         LengthLimits { takers, is_rejecting: self.is_rejecting, ..LengthLimits::of(log) }
     }
 

@@ -17,7 +17,7 @@ impl Backlog {
     // rabbitmq: ttl, per-message
     pub(in crate::queue) fn expire(&mut self, log: &mut Log, now: Timestamp, fx: &mut Effects) {
         self.reserve_claimed(log);
-        if !log.replica.is_serving() {
+        if !log.replica.is_serving() || self.is_of_stream {
             return;
         }
         if log.settings.quorum_consumers {
