@@ -5,6 +5,9 @@ use crate::auth::{LoginCounts, LoginRequest, LoginResult, User};
 use crate::command::Outcome;
 use crate::drops::DropTotal;
 use crate::timeline::Inbox;
+use crate::view::traffic::{
+    FlowView, PublisherView, RouteView, TailPage, TailPosition, Target, TooManyTails,
+};
 use crate::view::{
     AMQP_0_9_1, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     Alarm, Backlogs, BoxFuture, CertificateView, ChannelFlows, ChannelView, ConnectionView,
@@ -16,8 +19,8 @@ use crate::view::{
     Scan, Scanned, StoreView, Totals, VhostTotals, Visitor, WorkbenchError,
 };
 use crate::{
-    AuthError, BrokerError, Command, ConnectionId, DeathCount, ParameterValue, QueueId, QueueKind,
-    QueueResidence, Stage, Timestamp, Topology,
+    AuthError, BrokerError, ChannelKey, Command, ConnectionId, DeathCount, ParameterValue, QueueId,
+    QueueKind, QueueResidence, Stage, Timestamp, Topology,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -104,6 +107,11 @@ pub trait Registry: Send + Sync {
     fn routed(&self) -> Vec<RoutedTotals>;
     /// Returns each channel's counters per exchange and queue, in no particular order.
     fn flows(&self) -> Vec<ChannelFlows>;
+    /// Returns the publishers, flows and tails, if the registry tracks them, as a node does.
+    #[doc(hidden)]
+    fn traffic(&self) -> Option<&dyn Traffic> {
+        None
+    }
     /// Returns the dead-letter counters of the queues that this node leads, by queue type, reason
     /// and strategy, including confirmed dead letters where the strategy waits for confirms. Every
     /// possible combination is listed, even with a count of 0.
@@ -173,6 +181,32 @@ pub trait Registry: Send + Sync {
             published_sizes,
         }]
     }
+}
+
+/// The messages that enter the cluster through one node.
+#[doc(hidden)]
+pub trait Traffic: Send + Sync {
+    /// Returns the recent publishers of a queue or exchange, in no particular order.
+    fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView>;
+    /// Returns the routes into a queue or out of an exchange that clients' messages have taken.
+    fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView>;
+    /// Returns the counters of the open channels that publish to an exchange or consume a queue.
+    fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView>;
+    /// Returns the counters of a channel, per exchange and queue.
+    fn flows_on(&self, channel: ChannelKey, now: Timestamp) -> Vec<FlowView>;
+    /// Starts or prolongs the tail of a queue or exchange, and returns the messages from `from` on.
+    ///
+    /// # Errors
+    /// The vhost or the node has no room for another tail.
+    fn tail(
+        &self,
+        target: &Target,
+        from: Option<TailPosition>,
+        now: Timestamp,
+    ) -> Result<TailPage, TooManyTails>;
+    /// Forgets old publishers and ends the tails that are no longer polled. Call it every few
+    /// seconds.
+    fn sweep(&self, now: Timestamp);
 }
 
 /// Information about the broker process.

@@ -7,16 +7,20 @@ use leveret_engine::auth::LoginCounts;
 use leveret_engine::counter::Counter;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::timeline::Inbox;
+use leveret_engine::view::traffic::{
+    FlowView, PublisherView, RouteView, TailPage, TailPosition, Target, TooManyTails,
+};
 use leveret_engine::view::{
     Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
     Distribution, ExchangeTotals, ProtocolLogins, ProtocolTotals, QueueFlow, QueueMetrics,
-    Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
+    Registry, ReplicaLogView, RoutedTotals, Totals, Traffic, VhostTotals,
 };
 use leveret_engine::{
-    ConnectionId, DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology,
+    ChannelKey, ConnectionId, DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology,
 };
 
 use crate::Node;
+use crate::views::TrafficView;
 
 #[deny(clippy::missing_trait_methods)]
 impl Registry for Node {
@@ -81,6 +85,10 @@ impl Registry for Node {
         self.views().channel_flows()
     }
 
+    fn traffic(&self) -> Option<&dyn Traffic> {
+        Some(self.views().traffic())
+    }
+
     fn deaths(&self) -> Vec<DeathCount> {
         self.views().deaths()
     }
@@ -127,5 +135,49 @@ impl Registry for Node {
 
     fn protocol_totals(&self) -> Vec<ProtocolTotals> {
         self.views().protocol_totals()
+    }
+}
+
+// The inherent methods take precedence.
+impl Traffic for TrafficView {
+    fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView> {
+        Self::publishers(self, target, now)
+    }
+
+    fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView> {
+        Self::routes(self, target, now)
+    }
+
+    fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView> {
+        Self::flows_of(self, target, now)
+    }
+
+    fn flows_on(&self, channel: ChannelKey, now: Timestamp) -> Vec<FlowView> {
+        Self::flows_on(self, channel, now)
+    }
+
+    fn tail(
+        &self,
+        target: &Target,
+        from: Option<TailPosition>,
+        now: Timestamp,
+    ) -> Result<TailPage, TooManyTails> {
+        Self::tail(self, target, None, from, now)
+    }
+
+    fn sweep(&self, now: Timestamp) {
+        Self::sweep(self, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Registry as _;
+    use crate::testing::World;
+
+    #[test]
+    fn node_offers_its_traffic_as_a_released_registry() {
+        let world = World::new(3, 1);
+        assert!(world.node(0).unwrap().traffic().is_some());
     }
 }

@@ -46,6 +46,8 @@ use std::time::Duration;
 pub enum Feature {
     /// MQTT's clients and retained messages, which need an MQTT listener.
     Mqtt,
+    /// This node's part in the tail of an MQTT filter, which needs no listener.
+    MqttTail,
     /// The change of a queue's type or arguments.
     QueueChanges,
     /// Recent drops, and the search for a message.

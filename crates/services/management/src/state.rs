@@ -48,7 +48,9 @@ impl Management {
         }
         let cannot = |action| ApiError::bad_request(format!("this broker cannot {action}"));
         Err(match feature {
-            Feature::Mqtt => ApiError::missing("this node has no MQTT listener"),
+            Feature::Mqtt | Feature::MqttTail => {
+                ApiError::missing("this node has no MQTT listener")
+            }
             Feature::QueueChanges => cannot("change queues in place"),
             Feature::Search => cannot("look for messages"),
             Feature::Streams => ApiError::not_found(),

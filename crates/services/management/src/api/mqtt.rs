@@ -73,7 +73,7 @@ pub(super) async fn tail(request: Request) -> ApiResult {
         check_subscribe(app, caller, &vhost, filter).await?;
     }
     // A peer takes part even if it has no MQTT listener.
-    let admin = app.admin_for(Feature::Traffic)?;
+    let admin = app.admin_for(Feature::MqttTail)?;
     reply(
         tail::poll(app, caller, head, &query, |from| admin.mqtt_tail(&vhost, filter, from)).await?,
     )

@@ -58,7 +58,15 @@ impl Adapter {
 
 impl Admin for Adapter {
     fn supports(&self, feature: Feature) -> bool {
-        feature == Feature::Workbench && self.propose.workbench().is_some()
+        match feature {
+            Feature::Traffic => self.registry.traffic().is_some(),
+            Feature::Workbench => self.propose.workbench().is_some(),
+            Feature::Mqtt
+            | Feature::MqttTail
+            | Feature::QueueChanges
+            | Feature::Search
+            | Feature::Streams => false,
+        }
     }
 
     // The process.
@@ -328,29 +336,30 @@ impl Admin for Adapter {
 
     // The messages that enter through this node.
 
-    fn publishers(&self, _target: &Target, _now: Timestamp) -> Vec<PublisherView> {
-        unsupported(Feature::Traffic)
+    fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView> {
+        self.registry.traffic().map(|it| it.publishers(target, now)).unwrap_or_default()
     }
 
-    fn routes(&self, _target: &Target, _now: Timestamp) -> Vec<RouteView> {
-        Vec::new()
+    fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView> {
+        self.registry.traffic().map(|it| it.routes(target, now)).unwrap_or_default()
     }
 
-    fn flows_of(&self, _target: &Target, _now: Timestamp) -> Vec<FlowView> {
-        Vec::new()
+    fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView> {
+        self.registry.traffic().map(|it| it.flows_of(target, now)).unwrap_or_default()
     }
 
-    fn flows_on(&self, _channel: ChannelKey, _now: Timestamp) -> Vec<FlowView> {
-        Vec::new()
+    fn flows_on(&self, channel: ChannelKey, now: Timestamp) -> Vec<FlowView> {
+        self.registry.traffic().map(|it| it.flows_on(channel, now)).unwrap_or_default()
     }
 
     fn tail(
         &self,
-        _target: &Target,
-        _from: Option<TailPosition>,
-        _now: Timestamp,
+        target: &Target,
+        from: Option<TailPosition>,
+        now: Timestamp,
     ) -> Result<TailPage, TooManyTails> {
-        unsupported(Feature::Traffic)
+        let Some(traffic) = self.registry.traffic() else { unsupported(Feature::Traffic) };
+        traffic.tail(target, from, now)
     }
 
     // Messages.
@@ -517,7 +526,7 @@ impl Admin for Adapter {
         _filter: &str,
         _from: Option<TailPosition>,
     ) -> Result<TailPage, TooManyTails> {
-        unsupported(Feature::Traffic)
+        unsupported(Feature::MqttTail)
     }
 
     // Shovels and federation.

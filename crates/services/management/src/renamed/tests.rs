@@ -1,4 +1,4 @@
-//! Tests the released [`State`] with a broker that has only the required methods of its traits.
+//! Tests the released [`State`] with a broker that keeps most defaults of its traits.
 
 use super::{State, metrics_router, router};
 use crate::Client;
@@ -8,16 +8,19 @@ use axum::body::Body;
 use axum::http::Request;
 use leveret_model::auth::{LoginCounts, LoginRequest, User};
 use leveret_model::command::Outcome;
+use leveret_model::view::traffic::{
+    FlowView, PublisherView, RouteView, TailPage, TailPosition, Target, TooManyTails,
+};
 use leveret_model::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
     DeleteConditions, Distribution, ExchangeTotals, JobScope, ListenerView, NodeView, Proposer,
     PutMessage, QueueMetrics, Redrive, RedriveView, Registry, Resources, RoutedTotals, Standalone,
-    Totals, VhostTotals,
+    Totals, Traffic, VhostTotals,
 };
 use leveret_model::{
-    AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueResidence, Stage,
-    Timestamp, Topology, TopologyCommand,
+    AuthError, BrokerError, ChannelKey, Command, ConnectionId, DeathCount, QueueId, QueueResidence,
+    Stage, Timestamp, Topology, TopologyCommand,
 };
 use std::collections::HashMap;
 use std::future::ready;
@@ -26,16 +29,7 @@ use std::sync::Arc;
 #[tokio::test]
 async fn released_state_serves_the_api_and_refuses_the_features_that_it_lacks() {
     let fake = Fake::new();
-    let broker = Arc::new(Released(Arc::clone(&fake)));
-    let state = State {
-        registry: broker.clone(),
-        node: broker.clone(),
-        propose: broker,
-        cluster: Arc::new(Standalone),
-        samples: Arc::default(),
-        body_bytes_max: 10_000,
-        hashing: fake.state().hashing,
-    };
+    let state = released_state(&fake, None);
     for (method, path, body, status) in [
         ("PUT", "/api/queues/%2F/q", r#"{"durable": true}"#, 201),
         ("GET", "/api/queues/%2F/q", "", 200),
@@ -57,7 +51,74 @@ async fn released_state_serves_the_api_and_refuses_the_features_that_it_lacks() 
     assert!(scraped.as_str().unwrap().contains("\nrabbitmq_queues 1\n"), "{scraped}");
 }
 
-struct Released(Arc<Fake>);
+#[tokio::test]
+async fn released_state_serves_the_traffic_of_its_registry_but_no_mqtt_tail() {
+    let fake = Fake::new();
+    fake.call("PUT", "/api/queues/%2F/q", Some(serde_json::json!({"durable": true}))).await;
+    let api = router(released_state(&fake, Some(Box::new(OneRoute))));
+    let get = |path: &str| {
+        let request = Request::get(path).header("leveret-part", "own").extension(Client::Node(2));
+        send(api.clone(), request.body(Body::empty()).unwrap())
+    };
+    assert_eq!(get("/api/leveret/queues/%2F/q/publishers").await.status, 200);
+    assert_eq!(get("/api/leveret/queues/%2F/q/tail").await.body["skipped"], 7);
+    let queue = get("/api/queues/%2F/q").await.body;
+    assert_eq!(queue["incoming"][0]["exchange"]["name"], "amq.direct", "{queue}");
+    let refusal = get("/api/leveret/mqtt/%2F/tail").await.body;
+    assert_eq!(refusal["reason"], "this node has no MQTT listener");
+}
+
+fn released_state(fake: &Arc<Fake>, traffic: Option<Box<dyn Traffic>>) -> State {
+    let broker = Arc::new(Released(Arc::clone(fake), traffic));
+    State {
+        registry: broker.clone(),
+        node: broker.clone(),
+        propose: broker,
+        cluster: Arc::new(Standalone),
+        samples: Arc::default(),
+        body_bytes_max: 10_000,
+        hashing: fake.state().hashing,
+    }
+}
+
+struct OneRoute;
+
+impl Traffic for OneRoute {
+    fn publishers(&self, _target: &Target, _now: Timestamp) -> Vec<PublisherView> {
+        Vec::new()
+    }
+
+    fn routes(&self, _target: &Target, _now: Timestamp) -> Vec<RouteView> {
+        vec![RouteView {
+            exchange: "amq.direct".into(),
+            queue: QueueId(1),
+            n_messages: 7,
+            rate: 0.0,
+        }]
+    }
+
+    fn flows_of(&self, _target: &Target, _now: Timestamp) -> Vec<FlowView> {
+        Vec::new()
+    }
+
+    fn flows_on(&self, _channel: ChannelKey, _now: Timestamp) -> Vec<FlowView> {
+        Vec::new()
+    }
+
+    fn tail(
+        &self,
+        _target: &Target,
+        _from: Option<TailPosition>,
+        _now: Timestamp,
+    ) -> Result<TailPage, TooManyTails> {
+        let next = TailPosition { tail: 1, n_seen: 7 };
+        Ok(TailPage { next, messages: Vec::new(), n_skipped: 7, is_interrupted: false })
+    }
+
+    fn sweep(&self, _now: Timestamp) {}
+}
+
+struct Released(Arc<Fake>, Option<Box<dyn Traffic>>);
 
 impl Registry for Released {
     fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
@@ -110,6 +171,10 @@ impl Registry for Released {
 
     fn flows(&self) -> Vec<ChannelFlows> {
         self.0.channel_flows()
+    }
+
+    fn traffic(&self) -> Option<&dyn Traffic> {
+        self.1.as_deref()
     }
 
     fn deaths(&self) -> Vec<DeathCount> {

@@ -604,7 +604,7 @@ impl Admin for Fake {
         _filter: &str,
         _from: Option<TailPosition>,
     ) -> Result<TailPage, TooManyTails> {
-        unsupported(Feature::Traffic)
+        unsupported(Feature::MqttTail)
     }
 
     // Shovels and federation.
