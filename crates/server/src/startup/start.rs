@@ -297,7 +297,6 @@ impl Server {
         Management {
             admin: Arc::new(admin),
             samples: Arc::default(),
-            unreported_links: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,
             hashing: PasswordHasher::new(config.auth.password_hashing.algorithm(), random),
         }

@@ -14,7 +14,7 @@ mod testing;
 
 use testing::Fake;
 // `testing` imports these names from the crate root.
-use leveret_management::{Client, Management, PasswordHasher, Samples, UnreportedLinks, admin};
+use leveret_management::{Client, Management, PasswordHasher, Samples, admin};
 use std::time::Instant;
 
 const QUEUES: u64 = 10_000;

@@ -109,7 +109,7 @@ pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use renamed::{State, for_monitors_only, import_definitions, metrics_router, router};
 pub use samples::Samples;
 #[doc(hidden)]
-pub use state::{Management, UnreportedLinks};
+pub use state::Management;
 
 use axum::Router;
 use std::sync::Arc;

@@ -56,7 +56,6 @@ fn adapt(state: State) -> Management {
     Management {
         admin: Arc::new(adapter::Adapter { registry, node, propose, cluster }),
         samples,
-        unreported_links: Arc::default(),
         body_bytes_max,
         hashing,
     }

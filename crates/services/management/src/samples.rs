@@ -14,7 +14,7 @@ use crate::admin::Admin;
 use crate::history::{Archive, Scope, Timeline};
 use crate::sort;
 use leveret_api::Details;
-use leveret_model::view::QueueMetrics;
+use leveret_model::view::{LinkId, LinkState, QueueMetrics};
 use leveret_model::{ChannelKey, ConnectionId, QueueId, QueueMeta, Timestamp};
 use peaks::Peaks;
 use std::cell::LazyCell;
@@ -72,6 +72,8 @@ pub struct Samples {
     started: OnceLock<u64>,
     /// The time of the last round of this node's previous process.
     stopped: OnceLock<Option<u64>>,
+    /// The links that no node reported in their last listing, with the first time of that state.
+    pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
 }
 
 #[derive(Default)]

@@ -4,14 +4,8 @@ use crate::admin::{Admin, Feature};
 use crate::error::ApiError;
 use crate::hashing::PasswordHasher;
 use crate::samples::Samples;
-use leveret_model::view::{LinkId, LinkState};
-use leveret_model::{Timestamp, Topology};
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
-
-/// The links that no node reported in their last listing, with the first time of that state.
-#[doc(hidden)]
-pub type UnreportedLinks = Mutex<HashMap<LinkId, (LinkState, Timestamp)>>;
+use leveret_model::Topology;
+use std::sync::Arc;
 
 /// The broker, the settings and the memory of the API and the metrics. Its clones share them.
 #[doc(hidden)]
@@ -20,7 +14,6 @@ pub struct Management {
     pub admin: Arc<dyn Admin>,
     /// Recent samples of counters. The server adds a round every `SAMPLE_INTERVAL`.
     pub samples: Arc<Samples>,
-    pub unreported_links: Arc<UnreportedLinks>,
     /// Maximum size of a request body in bytes. Definitions files are the largest bodies.
     pub body_bytes_max: usize,
     /// The hasher for new passwords.

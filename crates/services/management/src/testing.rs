@@ -5,7 +5,7 @@
 #[path = "testing/admin.rs"]
 mod admin;
 
-use crate::{Client, Management, PasswordHasher, Samples, UnreportedLinks};
+use crate::{Client, Management, PasswordHasher, Samples};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
@@ -54,7 +54,6 @@ pub(crate) struct Fake {
     pub(crate) links: Arc<FakeLinks>,
     pub(crate) memory_waiters: Mutex<Vec<ConnectionId>>,
     pub(crate) scan: Mutex<ScanStored>,
-    pub(crate) unreported_links: Arc<UnreportedLinks>,
     pub(crate) samples: Arc<Samples>,
     pub(crate) counters: Counters,
     pub(crate) inbox: Arc<Inbox>,
@@ -88,7 +87,6 @@ impl Fake {
             links: Arc::default(),
             memory_waiters: Mutex::default(),
             scan: Mutex::new(|_, _| Err(WorkbenchError::QueueGone)),
-            unreported_links: Arc::default(),
             samples: Arc::default(),
             counters: Counters::default(),
             inbox: Arc::default(),
@@ -111,7 +109,6 @@ impl Fake {
     pub(crate) fn state(self: &Arc<Self>) -> Management {
         Management {
             admin: self.clone(),
-            unreported_links: Arc::clone(&self.unreported_links),
             samples: Arc::clone(&self.samples),
             body_bytes_max: 10_000,
             hashing: PasswordHasher::new(HashAlgorithm::default(), || [7; SALT_BYTES]),

@@ -86,7 +86,7 @@ impl Listing {
         let obstacle = link_obstacle(app);
         let now = app.admin.now();
         let defined = (self.defined)(app);
-        let mut seen = app.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = app.samples.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
         let is_defined: HashSet<_> = defined.iter().collect();
         seen.retain(|id, _| !self.kinds.contains(&id.kind) || is_defined.contains(id));
         for id in defined.iter().filter(|id| is_wanted(id)) {

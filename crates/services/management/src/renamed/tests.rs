@@ -68,6 +68,24 @@ async fn released_state_serves_the_traffic_of_its_registry_but_no_mqtt_tail() {
     assert_eq!(refusal["reason"], "this node has no MQTT listener");
 }
 
+#[tokio::test]
+async fn routers_of_one_released_state_agree_on_the_time_of_an_unreported_link() {
+    let fake = Fake::new();
+    let shovel = serde_json::json!({"value": {
+        "src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b",
+    }});
+    fake.call("PUT", "/api/parameters/shovel/%2F/s", Some(shovel)).await;
+    let state = released_state(&fake, None);
+    let list = || {
+        let request = Request::get("/api/shovels").extension(Client::Trusted);
+        send(router(state.clone()), request.body(Body::empty()).unwrap())
+    };
+    list().await;
+    // The fake's clock stands still, so the record is made older instead.
+    state.samples.unreported_links.lock().unwrap().values_mut().for_each(|it| it.1 = Timestamp(7));
+    assert_eq!(list().await.body[0]["leveret_since"], 7);
+}
+
 fn released_state(fake: &Arc<Fake>, traffic: Option<Box<dyn Traffic>>) -> State {
     let broker = Arc::new(Released(Arc::clone(fake), traffic));
     State {

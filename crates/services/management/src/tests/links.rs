@@ -269,13 +269,18 @@ async fn unreported_link_names_its_obstacle_and_keeps_its_time() {
         assert!(first["reason"].as_str().unwrap().starts_with(reason), "{first}");
         assert_ne!(first["leveret_since"], 7, "the state has changed");
         // The fake's clock stands still, so the record is made older instead.
-        fake.unreported_links.lock().unwrap().values_mut().for_each(|it| it.1 = Timestamp(7));
+        fake.samples
+            .unreported_links
+            .lock()
+            .unwrap()
+            .values_mut()
+            .for_each(|it| it.1 = Timestamp(7));
         assert_eq!(row().await["leveret_since"], 7);
         expect(&fake, "DELETE", "/api/shovels/vhost/%2F/move/restart", None, 400).await;
     }
     place(&fake, [shovel("move", LinkState::Running)]);
     assert_eq!(row().await["leveret_state"], "running");
-    assert!(fake.unreported_links.lock().unwrap().is_empty());
+    assert!(fake.samples.unreported_links.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
