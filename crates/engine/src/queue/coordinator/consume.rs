@@ -166,13 +166,14 @@ impl Queue {
     /// number of ready messages left. The message must be settled later. The call counts as use for
     /// `x-expires`.
     ///
-    /// `None` means that the queue is empty, unless [`Self::should_retry_get`] is true.
+    /// `None` means that the queue is empty, unless [`Self::should_retry_get`] is true. A stream
+    /// always returns `None`.
     // rabbitmq: basic.get
     pub fn get(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         self.last_used = LastUse::at(now);
         match &mut self.delivery {
             Work(work) => work.get(&mut self.log, now, fx),
-            Stream(stream) => stream.work_rules(now).get(&mut self.log, now, fx),
+            Stream(_) => None,
         }
     }
 
@@ -181,7 +182,7 @@ impl Queue {
         self.last_used = LastUse::at(now);
         match &mut self.delivery {
             Work(work) => work.get_no_ack(&mut self.log, now, fx),
-            Stream(stream) => stream.work_rules(now).get_no_ack(&mut self.log, now, fx),
+            Stream(_) => None,
         }
     }
 
@@ -189,11 +190,8 @@ impl Queue {
     /// being loaded or is behind expired ones, or delivery is disabled or held.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        let waits = match self.delivery.work() {
-            Some(work) => work.get_waits_for_head(&self.log),
-            None => !self.log.replica.is_paused() && self.is_loading(),
-        };
-        waits || !self.log.replica.is_serving()
+        matches!(&self.delivery, Work(work) if work.get_waits_for_head(&self.log))
+            || !self.log.replica.is_serving()
     }
 
     /// Whether a `basic.get` that found nothing may find a message once the settlements among the

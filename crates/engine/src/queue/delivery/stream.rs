@@ -41,8 +41,8 @@ pub(in crate::queue) struct StreamDelivery {
     /// `None` while the stream has no consumers.
     pub(super) consumers: Option<Box<Consumers>>,
     groups: ConsumerGroups,
-    /// The rules of a work queue, which the released API also applies to a stream. `None` until
-    /// the stream has a setting of a work queue, or a message is fetched from it.
+    /// Applies the settings of a work queue, which the released API lets an embedder give to a
+    /// stream. No argument or policy sets them.
     pub(super) work: Option<Box<WorkDelivery>>,
 }
 
@@ -67,7 +67,7 @@ impl StreamDelivery {
         fx: &mut Effects,
     ) {
         if needs_work_rules(&log.settings) {
-            self.work_rules(now);
+            self.work.get_or_insert_with(|| Box::new(WorkDelivery::for_stream(now)));
         }
         if log.settings.quorum_consumers != before.quorum_consumers
             || log.settings.single_active_consumer != before.single_active_consumer
@@ -223,11 +223,6 @@ impl StreamDelivery {
 
 /// The rules of a work queue.
 impl StreamDelivery {
-    /// Returns the rules, without the consumers. They apply from now on.
-    pub(in crate::queue) fn work_rules(&mut self, now: Timestamp) -> &mut WorkDelivery {
-        self.work.get_or_insert_with(|| Box::new(WorkDelivery::for_stream(now)))
-    }
-
     /// Runs a rule, if the rules apply, and lends it the consumers.
     #[inline]
     pub(in crate::queue) fn with_work<T>(

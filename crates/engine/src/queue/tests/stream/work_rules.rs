@@ -1,32 +1,18 @@
-//! The released API applies the calls and settings of a work queue to a stream too.
+//! The released API applies the settings of a work queue to a stream too.
 
 use super::{PLAIN, settings};
 use crate::queue::effects::DeleteCause;
 use crate::queue::storage::ops::{LogMode, OpIndex};
-use crate::queue::tests::support::{Bench, dead_letter, numbers, spec};
+use crate::queue::tests::support::{Bench, dead_letter, spec};
 use crate::settings::{Overflow, QueueSettings};
-use crate::time::Timestamp;
 
 #[test]
-fn a_get_fetches_from_a_stream_and_takes_the_arrival_for_the_expiry() {
+fn a_get_takes_nothing_from_a_stream() {
     let mut bench = Bench::released(settings(PLAIN));
     bench.publish(1..4);
-    let (first, n_left) = bench.queue.get_no_ack(Timestamp(0), &mut bench.fx).unwrap();
-    assert_eq!((numbers(&first), n_left), (vec![1], 2));
-    let (second, _) = bench.queue.get(Timestamp(0), &mut bench.fx).unwrap();
-    assert_eq!(numbers(&second), [2]);
     bench.tick(10);
-    assert_eq!(bench.queue.n_messages(), 1);
     assert_eq!(bench.get(), None);
-    assert_eq!(bench.ready(), 0);
-}
-
-#[test]
-fn a_get_from_a_paged_out_stream_is_retried() {
-    let mut bench = super::Bench::new(PLAIN);
-    bench.publish(0..10);
-    bench.page_out_all();
-    assert!(bench.queue.should_retry_get());
+    assert_eq!(bench.ready(), 3);
 }
 
 #[test]
