@@ -15,9 +15,6 @@ use leveret_codec::{Table, Value};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The default limit on the partitions of a new super stream.
-pub const PARTITIONS_MAX: usize = 1_000;
-
 /// The exchange argument that marks a super stream.
 pub const SUPER_STREAM: &str = "x-super-stream";
 

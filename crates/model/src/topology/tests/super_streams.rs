@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::topology::super_streams::{
-    PARTITION_ORDER, PARTITIONS_MAX, PartitionSpec, SuperStreamSpec, stream_arguments,
+    PARTITION_ORDER, PartitionSpec, SuperStreamSpec, stream_arguments,
 };
+
+const PARTITIONS_MAX: usize = 1_000;
 
 fn spec(name: &str, keys: &[&str]) -> SuperStreamSpec {
     SuperStreamSpec {
