@@ -81,6 +81,8 @@ impl Queue {
     /// leader.
     pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         self.log.clear();
+        // A leader would serve its consumers from an index of the discarded messages.
+        self.log.replica.step_down();
         self.delivery.reset(&self.log, now);
         self.set_log(log, now, fx);
         self.step_down(fx);

@@ -142,6 +142,21 @@ fn next_session_is_the_free_one_with_the_oldest_message_and_is_awaited() {
 }
 
 #[test]
+fn reset_of_a_leader_gives_no_session_to_a_waiting_consumer() {
+    let mut bench = recovered(Recovery::default());
+    bench.send(["x"]);
+    bench.accept(1, Named("x"));
+    assert_eq!(bench.take_numbers(1), [1]);
+    bench.settle(1, 0, 1, Settlement::Ack);
+    bench.cancel(1);
+    bench.send(["x"]);
+    assert_eq!(bench.accept(2, Named("x")), "");
+    bench.queue.reset(LogMode::Memory, bench.now, &mut bench.fx);
+    assert_eq!(bench.notices(), "");
+    assert_eq!(bench.queue.n_messages(), 0);
+}
+
+#[test]
 fn session_is_free_once_its_messages_are_back_and_its_acks_are_durable() {
     for claim in [Next, Named("x")] {
         let mut bench = recovered(Recovery::default());
