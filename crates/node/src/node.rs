@@ -419,7 +419,8 @@ impl Node {
     }
 
     /// Returns which messages have been delivered, for [`Node::recover`] at the next start. Call it
-    /// once all clients are closed and everything is synced; it is `None` while consumers remain.
+    /// once all clients are closed and everything is synced; it is `None` while a queue other than
+    /// a stream has consumers.
     #[must_use]
     pub fn delivered_before(&self) -> Option<Delivered> {
         self.commit.recovery().delivered_before()

@@ -132,7 +132,12 @@ impl QueueRecovery {
         // Clients of other nodes may still consume from transient queues, which need no entry.
         let is_stored = |cell: &Arc<QueueCell>| cell.is_stored() && !cell.id.is_transient();
         for cell in self.state.queues().all().into_iter().filter(is_stored) {
-            let ranges = cell.queue.lock().delivered_ranges()?;
+            let queue = cell.queue.lock();
+            // A stream marks no delivery, and the node itself still reads the MQTT store.
+            if queue.is_stream() {
+                continue;
+            }
+            let ranges = queue.delivered_ranges()?;
             if !ranges.is_empty() {
                 all.push((cell.id, ranges));
             }

@@ -196,6 +196,15 @@ fn consumer_of_a_transient_queue_does_not_spoil_a_clean_shutdown() {
 }
 
 #[test]
+fn reader_of_a_stream_does_not_spoil_a_clean_shutdown() {
+    let mut world = World::new(3, 1);
+    let stream = crate::testing::streams::declare_partition(&mut world);
+    let mut consumer = client(&world, 0);
+    subscribe(&mut world, &mut consumer, stream);
+    assert_eq!(world.node(0).unwrap().delivered_before(), Some(Vec::new()));
+}
+
+#[test]
 fn server_named_queue_is_mirrored_if_the_pattern_matches() {
     let named = QueueDeclare { server_named: true, ..transient_queue("amq.gen-1") };
     for (mut world, queue) in declared_and_converted(4, &named) {
