@@ -10,8 +10,7 @@ use std::sync::Arc;
 use leveret_model::{BrokerError, Command, QueueId, QueueMeta, Topology};
 
 use super::{
-    ClusterCommand, FeatureLevel, Metadata, MetadataChanges, NodeRole, NodeState, Placement,
-    SyncMode,
+    ClusterCommand, FeatureLevel, Metadata, MetadataChanges, NodeRole, Placement, SyncMode,
 };
 use crate::ids::NodeId;
 
@@ -92,7 +91,7 @@ impl Metadata {
         let is_addition = matches!(command.inner(), Command::DeclareExchange(_) | Command::Bind(_));
         self.feature_level >= FeatureLevel::V4
             && (is_declare || command.actor().is_some() && !is_addition)
-            && self.node(from).is_some_and(|node| node.state == NodeState::Fenced)
+            && self.node(from).is_some_and(|node| !node.is_live())
     }
 
     /// Keeps the stored data of a restarted node from sustaining a non-durable queue. Call it

@@ -42,7 +42,7 @@ impl Liveness<'_> {
         self.node.state.is_late(now)
     }
 
-    /// Returns how often this node has been fenced, or without a lease for long.
+    /// Returns how often this node was fenced, had no lease while fenced, or had none for long.
     #[must_use]
     pub fn n_interruptions(self) -> u64 {
         self.node.state.n_interruptions()

@@ -68,8 +68,12 @@ fn purge_on_a_stalled_link_runs_only_if_its_client_still_waits() {
 
 #[test]
 fn removal_ends_with_the_fencing_of_its_node_even_if_no_close_arrives() {
-    for is_purge in [true, false] {
+    for (is_purge, is_drained) in [(true, false), (false, false), (true, true), (false, true)] {
         let (mut world, queue) = mirrored(1);
+        if is_drained {
+            world.command(ClusterCommand::Drain { node: world.id(LATE) });
+            world.run_for(100);
+        }
         let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
         let delete = Call::Command(delete.by(&"guest".into()));
         let mut client = cut_off(&mut world);
