@@ -155,6 +155,13 @@ impl StateMachine for MetadataApplier {
                 if may_move_links(command, &changes) {
                     self.state.link_watch().note_placement();
                 }
+                if let ClusterCommand::Unfence { node, .. } = *command
+                    && node == self.peers.me()
+                    && self.transient.is_down()
+                {
+                    // Input that has arrived during the fence is still unread.
+                    self.state.note_interruption();
+                }
                 let mut is_fenced = false;
                 self.transient
                     .change_transients(now, |update| is_fenced = update.cluster_changed(command));

@@ -648,8 +648,8 @@ impl NodeState {
         self.peers.membership().is_none() || now < self.lease_until()
     }
 
-    /// Returns how often this node was fenced, had no lease while fenced, or had none for long.
-    /// Messages that it was about to deliver may have gone to other consumers each time.
+    /// Returns how often this node was fenced or unfenced, had no lease while fenced, or had none
+    /// for long. Messages that it was about to deliver may have gone to other consumers each time.
     #[inline]
     pub(crate) fn n_interruptions(&self) -> u64 {
         self.n_interruptions.load(Ordering::Acquire)

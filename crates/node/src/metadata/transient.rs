@@ -60,8 +60,6 @@ pub(crate) struct Transients {
     is_fenced: bool,
     /// Whether this node is fenced or stopped. The fencing of a drained node makes it stopped.
     is_down: bool,
-    /// Whether it has been down at any time since its last lease renewal.
-    was_down_in_lease: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
     /// Whether this node was in sync at its last lease renewal, and has not been fenced since.
@@ -228,7 +226,6 @@ impl RegistryUpdate<'_> {
             self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
         self.state.is_fenced = is_fenced;
         self.state.is_down = !members.iter().any(|it| it.node == self.me.node && it.is_live);
-        self.state.was_down_in_lease |= self.state.is_down;
         let has_changed = self.state.registry.set_members(members);
         if has_changed {
             self.recheck_queues();
@@ -390,8 +387,7 @@ impl TransientSync {
             let state = &mut *self.transients.lock();
             // A fenced node is not fenced again when it loses contact. Only its lease shows that.
             let has_lapsed = state.lease_until != Timestamp(0) && state.lease_until <= now;
-            is_interrupted = has_lapsed && state.was_down_in_lease;
-            state.was_down_in_lease = state.is_down;
+            is_interrupted = has_lapsed && state.is_down;
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
@@ -404,6 +400,11 @@ impl TransientSync {
             self.state.note_interruption();
         }
         self.acks.release_waiters();
+    }
+
+    /// Returns whether the cluster commands so far have left this node fenced or stopped.
+    pub(super) fn is_down(&self) -> bool {
+        self.transients.lock().is_down
     }
 
     /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be

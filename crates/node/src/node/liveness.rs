@@ -42,7 +42,8 @@ impl Liveness<'_> {
         self.node.state.is_late(now)
     }
 
-    /// Returns how often this node was fenced, had no lease while fenced, or had none for long.
+    /// Returns how often this node may have missed other clients' work, by a fence or a lapse of
+    /// its lease.
     #[must_use]
     pub fn n_interruptions(self) -> u64 {
         self.node.state.n_interruptions()

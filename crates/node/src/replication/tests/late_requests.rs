@@ -25,6 +25,21 @@ fn cut_off(world: &mut World) -> Client {
     Client::new(world.node(LATE).unwrap(), world.time())
 }
 
+/// Fences that machine while it has a lease, and waits until its node knows.
+fn fence(world: &mut World) {
+    let node = Arc::clone(world.node(LATE).unwrap());
+    let me = node.membership().unwrap();
+    let n_before = node.state().n_interruptions();
+    world.command(ClusterCommand::Fence {
+        node: me.node,
+        incarnation: me.incarnation,
+        lease_over: false,
+    });
+    while node.state().n_interruptions() == n_before {
+        world.run_for(1);
+    }
+}
+
 fn heal(world: &mut World) {
     world.set_raft_partitioned(LATE, false);
     (0..LATE).for_each(|other| world.heal_between(LATE, other));
@@ -109,22 +124,25 @@ fn purge_that_was_unread_during_a_fence_is_refused_and_its_retry_runs() {
 #[test]
 fn purge_on_a_node_that_is_already_fenced_ends_with_its_lease() {
     let (mut world, queue) = mirrored(1);
-    let node = Arc::clone(world.node(LATE).unwrap());
-    let me = node.membership().unwrap();
-    let n_before = node.state().n_interruptions();
-    world.command(ClusterCommand::Fence {
-        node: me.node,
-        incarnation: me.incarnation,
-        lease_over: false,
-    });
-    while node.state().n_interruptions() == n_before {
-        world.run_for(1);
-    }
+    fence(&mut world);
     let mut client = cut_off(&mut world);
     client.call(Call::Purge { queue });
     world.run_for(6_000);
     assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
     heal(&mut world);
+    assert!(matches!(client.answer(), Answer::Purged(Err(_))));
+    assert_eq!(drain(&mut world, queue), [1, 2]);
+}
+
+#[test]
+fn purge_that_arrives_during_a_fence_and_is_read_after_it_is_refused() {
+    let (mut world, queue) = mirrored(1);
+    fence(&mut world);
+    let mut client = Client::new(world.node(LATE).unwrap(), world.time());
+    client.drain_socket();
+    world.run_for(8_000);
+    assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+    client.call(Call::Purge { queue });
     assert!(matches!(client.answer(), Answer::Purged(Err(_))));
     assert_eq!(drain(&mut world, queue), [1, 2]);
 }
