@@ -35,39 +35,6 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Creates an empty queue that is its own leader, has delivery enabled and emits no ops.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn create(
-        id: QueueId,
-        vhost: Arc<str>,
-        name: Arc<str>,
-        settings: impl Into<EffectiveSettings>,
-        now: Timestamp,
-    ) -> Self {
-        let settings: EffectiveSettings = settings.into();
-        Self {
-            delivery: Deliverer::new(&settings, now),
-            log: Log::new(Identity { id, vhost, name }, settings),
-            last_used: LastUse::at(now),
-        }
-    }
-
-    /// Returns the stored messages.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub fn log(&self) -> &Log {
-        &self.log
-    }
-
-    /// Like [`Self::log`]. No public method of the log changes the state of a message.
-    #[doc(hidden)]
-    #[inline]
-    pub fn log_mut(&mut self) -> &mut Log {
-        &mut self.log
-    }
-
     /// Returns the queue's id.
     #[must_use]
     pub fn id(&self) -> QueueId {
@@ -96,15 +63,6 @@ impl Queue {
     #[must_use]
     pub fn is_stream(&self) -> bool {
         matches!(self.delivery, Stream(_))
-    }
-
-    /// Replaces the settings. Length limits and message groups apply at once, also to the messages
-    /// that the queue already holds. A message TTL applies only to later publishes, unless the
-    /// queue [follows a change](Self::follow_change) of it.
-    #[doc(hidden)]
-    pub fn configure(&mut self, settings: EffectiveSettings, now: Timestamp, fx: &mut Effects) {
-        self.configure_parts(&settings, now, fx);
-        self.replace_stored_settings(settings.stored, now, fx);
     }
 
     /// Passes their settings to deduplication and the groups.
@@ -181,52 +139,9 @@ impl Queue {
         }
     }
 
-    /// Postpones an overdue expiry. The node may have been paused or without a lease, so that
-    /// requests which renew the queue are waiting. Call it before [`Self::tick`].
-    #[doc(hidden)]
-    pub fn postpone_overdue_expiry(&mut self, now: Timestamp) {
-        if let Some(expires) = self.log.settings.expires
-            && let Work(work) = &self.delivery
-            && work.unused_until(&self.log, self.last_used).is_some()
-        {
-            self.last_used.postpone_if_overdue(expires, now);
-        }
-    }
-
-    /// Returns the queue's last use, for which a publish does not count. `None` while it may have
-    /// consumers, is paused, or has messages that are scheduled, delivered or on their way out.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unused_since(&self) -> Option<Timestamp> {
-        let counts = self.counts();
-        let is_settled = self.log.replica.is_serving() && self.log.replica.knows_consumers();
-        let is_used = counts.consumers > 0 || counts.unacked > 0 || self.log.replica.is_paused();
-        let has_work = self.log.n_scheduled() > 0
-            || matches!(&self.delivery, Work(work) if work.owes_dead_letters(&self.log));
-        (is_settled && !is_used && !has_work).then_some(self.last_used.time())
-    }
-
     /// Records that a consumer was cancelled on a node that could not notify the leader.
     pub fn note_consumer_left(&mut self, fx: &mut Effects) {
         self.delivery.with_work(|work| work.note_consumer_left(&mut self.log, fx));
-    }
-
-    /// Stops deliveries to consumers and to `basic.get`, in any role of the replica. Publishes,
-    /// settlements, TTLs and length limits go on, but the queue neither expires nor is
-    /// auto-deleted.
-    #[doc(hidden)]
-    pub fn pause_deliveries(&mut self) {
-        self.log.replica.set_paused(true);
-        self.delivery.with_work(WorkDelivery::cancel_auto_delete);
-        self.unassign_all();
-    }
-
-    /// Ends a pause, and restarts the `x-expires` timer.
-    #[doc(hidden)]
-    pub fn resume_deliveries(&mut self, now: Timestamp, fx: &mut Effects) {
-        self.log.replica.set_paused(false);
-        self.last_used = LastUse::at(now);
-        self.delivery.serve(&mut self.log, now, fx);
     }
 
     /// Closes a deleted queue and returns the number of ready messages. Consumers are cancelled,
@@ -242,5 +157,85 @@ impl Queue {
         self.delivery.forget_consumers();
         self.log.close(fx);
         self.log.messages.ready().n
+    }
+}
+
+#[doc(hidden)]
+impl Queue {
+    /// Creates an empty queue that is its own leader, has delivery enabled and emits no ops.
+    #[must_use]
+    pub fn create(
+        id: QueueId,
+        vhost: Arc<str>,
+        name: Arc<str>,
+        settings: impl Into<EffectiveSettings>,
+        now: Timestamp,
+    ) -> Self {
+        let settings: EffectiveSettings = settings.into();
+        Self {
+            delivery: Deliverer::new(&settings, now),
+            log: Log::new(Identity { id, vhost, name }, settings),
+            last_used: LastUse::at(now),
+        }
+    }
+
+    /// Returns the stored messages.
+    #[inline]
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// Like [`Self::log`]. No public method of the log changes the state of a message.
+    #[inline]
+    pub fn log_mut(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    /// Replaces the settings. Length limits and message groups apply at once, also to the messages
+    /// that the queue already holds. A message TTL applies only to later publishes, unless the
+    /// queue [follows a change](Self::follow_change) of it.
+    pub fn configure(&mut self, settings: EffectiveSettings, now: Timestamp, fx: &mut Effects) {
+        self.configure_parts(&settings, now, fx);
+        self.replace_stored_settings(settings.stored, now, fx);
+    }
+
+    /// Postpones an overdue expiry. The node may have been paused or without a lease, so that
+    /// requests which renew the queue are waiting. Call it before [`Self::tick`].
+    pub fn postpone_overdue_expiry(&mut self, now: Timestamp) {
+        if let Some(expires) = self.log.settings.expires
+            && let Work(work) = &self.delivery
+            && work.unused_until(&self.log, self.last_used).is_some()
+        {
+            self.last_used.postpone_if_overdue(expires, now);
+        }
+    }
+
+    /// Returns the queue's last use, for which a publish does not count. `None` while it may have
+    /// consumers, is paused, or has messages that are scheduled, delivered or on their way out.
+    #[must_use]
+    pub fn unused_since(&self) -> Option<Timestamp> {
+        let counts = self.counts();
+        let is_settled = self.log.replica.is_serving() && self.log.replica.knows_consumers();
+        let is_used = counts.consumers > 0 || counts.unacked > 0 || self.log.replica.is_paused();
+        let has_work = self.log.n_scheduled() > 0
+            || matches!(&self.delivery, Work(work) if work.owes_dead_letters(&self.log));
+        (is_settled && !is_used && !has_work).then_some(self.last_used.time())
+    }
+
+    /// Stops deliveries to consumers and to `basic.get`, in any role of the replica. Publishes,
+    /// settlements, TTLs and length limits go on, but the queue neither expires nor is
+    /// auto-deleted.
+    pub fn pause_deliveries(&mut self) {
+        self.log.replica.set_paused(true);
+        self.delivery.with_work(WorkDelivery::cancel_auto_delete);
+        self.unassign_all();
+    }
+
+    /// Ends a pause, and restarts the `x-expires` timer.
+    pub fn resume_deliveries(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.log.replica.set_paused(false);
+        self.last_used = LastUse::at(now);
+        self.delivery.serve(&mut self.log, now, fx);
     }
 }

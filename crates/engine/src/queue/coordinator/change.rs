@@ -18,9 +18,9 @@ use leveret_model::view::changes::{
 /// seconds.
 const EXPIRES_AT_ONCE_BELOW_MS: u64 = 1000;
 
+#[doc(hidden)]
 impl Queue {
     /// Like [`Self::configure`], for a queue that has been changed in place, now or earlier.
-    #[doc(hidden)]
     pub fn follow_change(
         &mut self,
         settings: EffectiveSettings,
@@ -38,7 +38,6 @@ impl Queue {
 
     /// Returns the consequences of these settings for the messages and consumers. `ttl` is their
     /// message TTL if the stored messages would get it.
-    #[doc(hidden)]
     #[must_use]
     pub fn impact_of(&self, new: &QueueSettings, ttl: Option<u64>, now: Timestamp) -> ChangeImpact {
         let limits = LengthLimits {

@@ -85,11 +85,22 @@ impl Queue {
         }
     }
 
+    /// Makes all assigned but untaken messages ready again, because they must no longer be
+    /// delivered.
+    pub fn unassign_all(&mut self) {
+        match &mut self.delivery {
+            Work(work) => work.unassign_all(&mut self.log),
+            Stream(stream) => stream.readmit_all(),
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Queue {
     /// Takes the assigned messages back from the consumers that have asked for none since the
     /// previous call, so that paging can evict them. Such a consumer is served again when it asks.
     ///
     /// Returns whether this call or the next may leave more for paging.
-    #[doc(hidden)]
     pub fn review_stalled_consumers(&mut self, now: Timestamp, fx: &mut Effects) -> bool {
         let Some(consumers) = self.delivery.consumers_mut() else { return false };
         let stalled = consumers.review_paces();
@@ -100,15 +111,6 @@ impl Queue {
             work.pass_over(&mut self.log, &stalled, now, fx);
         }
         true
-    }
-
-    /// Makes all assigned but untaken messages ready again, because they must no longer be
-    /// delivered.
-    pub fn unassign_all(&mut self) {
-        match &mut self.delivery {
-            Work(work) => work.unassign_all(&mut self.log),
-            Stream(stream) => stream.readmit_all(),
-        }
     }
 }
 
@@ -203,9 +205,11 @@ impl Queue {
             Stream(_) => false,
         }
     }
+}
 
+#[doc(hidden)]
+impl Queue {
     /// Whether a `basic.get` may wait for the next step, and is to be retried after it.
-    #[doc(hidden)]
     #[must_use]
     pub fn delivery_awaits_step(&self) -> bool {
         match &self.delivery {
@@ -215,7 +219,6 @@ impl Queue {
     }
 
     /// Does one bounded step of a lookup.
-    #[doc(hidden)]
     pub fn look_up(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Progress {
         let step = lookup.check().and_then(|()| {
             if self.log.is_closed() {
@@ -315,9 +318,9 @@ impl Queue {
 }
 
 /// Sessions, and the groups of a stream.
+#[doc(hidden)]
 impl Queue {
     /// Whether the queue delivers only to the owners of sessions.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn requires_session(&self) -> bool {
@@ -328,7 +331,6 @@ impl Queue {
     }
 
     /// Takes the answers to consumers' claims. The caller sends them before it unlocks the queue.
-    #[doc(hidden)]
     pub fn take_session_notices(&mut self) -> Vec<(ChannelKey, ConsumerId, SessionNotice)> {
         match &mut self.delivery {
             Work(work) => work.take_session_notices(),
@@ -337,7 +339,6 @@ impl Queue {
     }
 
     /// Takes what has gone wrong in the groups of a stream since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn take_group_incidents(&mut self) -> Option<Vec<GroupIncident>> {
         match &mut self.delivery {
@@ -347,7 +348,6 @@ impl Queue {
     }
 
     /// Takes a dead letter of a group. The caller must [answer](Self::answer_group_letter) it.
-    #[doc(hidden)]
     #[inline]
     pub fn pop_group_letter(&mut self) -> Option<GroupLetter> {
         match &mut self.delivery {
@@ -357,7 +357,6 @@ impl Queue {
     }
 
     /// Reports the outcome of a group's dead letter to its stream.
-    #[doc(hidden)]
     pub fn answer_group_letter(
         &mut self,
         ticket: u64,

@@ -67,13 +67,13 @@ impl Queue {
 }
 
 /// Credit mode.
+#[doc(hidden)]
 impl Queue {
     /// Sets the credit of a consumer in credit mode; other consumers are ignored. Messages that are
     /// assigned beyond it become ready again.
     ///
     /// The credit starts after the first `n_seen` messages that the consumer has taken since it
     /// started or resumed, so later ones, which are in flight, have used it. `None` means all.
-    #[doc(hidden)]
     pub fn set_flow(
         &mut self,
         id: ConsumerId,
@@ -122,7 +122,6 @@ impl Queue {
 
     /// Returns the outstanding flow of each consumer in credit mode, with which it can resume on
     /// another leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn flows(&self) -> Vec<(ConsumerId, Flow)> {
         let all = self.delivery.consumers().into_iter().flat_map(|consumers| consumers.all());
@@ -131,7 +130,6 @@ impl Queue {
 
     /// Passes the notices that are due to `send`. Call it after every change of the queue, once the
     /// deliveries that were taken are on their way, and before the queue is unlocked.
-    #[doc(hidden)]
     #[inline]
     pub fn take_notices(&mut self, mut send: impl FnMut(ChannelKey, ConsumerId, ConsumerNotice)) {
         if self.delivery.consumers().is_some_and(|consumers| consumers.watch.is_some()) {

@@ -170,35 +170,6 @@ impl Queue {
         self.log.replica.consumer_wait()
     }
 
-    /// Grants no session until all consumers are [known](Self::set_consumer_wait), because those of
-    /// an earlier leader may own any session.
-    #[doc(hidden)]
-    pub fn await_session_owners(&mut self) {
-        if let Work(work) = &mut self.delivery {
-            work.await_session_owners();
-        }
-    }
-
-    /// Serves no member of a group until all consumers are [known](Self::set_consumer_wait),
-    /// because one of an earlier leader may hold the turn.
-    #[doc(hidden)]
-    pub fn await_group_members(&mut self) {
-        if let Stream(stream) = &mut self.delivery {
-            stream.await_group_members();
-        }
-    }
-
-    /// Returns the unsettled deliveries of the members whose acks advance a stored offset. They
-    /// must resume with these.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
-        match &self.delivery {
-            Work(_) => Vec::new(),
-            Stream(stream) => stream.held_by_members(),
-        }
-    }
-
     /// Returns the consumer that the next leader is to make the single active one. While deliveries
     /// are held, the first consumer to resume only stands in for one that may be missing.
     #[must_use]
@@ -286,6 +257,35 @@ impl Queue {
         match &mut self.delivery {
             Work(work) => work.return_undelivered(&mut self.log, consumer, ranges, now, fx),
             Stream(stream) => stream.return_undelivered(&mut self.log, consumer, ranges, now, fx),
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Queue {
+    /// Grants no session until all consumers are [known](Self::set_consumer_wait), because those of
+    /// an earlier leader may own any session.
+    pub fn await_session_owners(&mut self) {
+        if let Work(work) = &mut self.delivery {
+            work.await_session_owners();
+        }
+    }
+
+    /// Serves no member of a group until all consumers are [known](Self::set_consumer_wait),
+    /// because one of an earlier leader may hold the turn.
+    pub fn await_group_members(&mut self) {
+        if let Stream(stream) = &mut self.delivery {
+            stream.await_group_members();
+        }
+    }
+
+    /// Returns the unsettled deliveries of the members whose acks advance a stored offset. They
+    /// must resume with these.
+    #[must_use]
+    pub fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
+        match &self.delivery {
+            Work(_) => Vec::new(),
+            Stream(stream) => stream.held_by_members(),
         }
     }
 }

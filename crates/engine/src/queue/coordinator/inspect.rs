@@ -80,9 +80,11 @@ impl Queue {
             groups: self.delivery.groups().and_then(|groups| groups.flow()),
         }
     }
+}
 
+#[doc(hidden)]
+impl Queue {
     /// Returns what keeps going wrong in the queue.
-    #[doc(hidden)]
     #[must_use]
     pub fn troubles(&self, now: Timestamp) -> Troubles {
         let consumers = self.delivery.consumers().into_iter().flat_map(|consumers| consumers.all());
@@ -97,7 +99,6 @@ impl Queue {
     }
 
     /// Returns the state of the message at a position, or `None` if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn state_of(&self, position: Seq) -> Option<MessageState> {
         let at = position.index();
@@ -172,9 +173,11 @@ impl Queue {
             Stream(stream) => stream.next_offset_of(consumer),
         }
     }
+}
 
+#[doc(hidden)]
+impl Queue {
     /// Returns the stored offsets of a stream, sorted by reference.
-    #[doc(hidden)]
     #[must_use]
     pub fn offset_lags(&self, now: Timestamp) -> Vec<OffsetLag> {
         match &self.delivery {
@@ -184,7 +187,6 @@ impl Queue {
     }
 
     /// Returns the offsets, sequences and groups of a stream. Only its leader knows groups.
-    #[doc(hidden)]
     #[must_use]
     pub fn tracking(&self, now: Timestamp) -> Option<Tracking> {
         match &self.delivery {

@@ -136,14 +136,6 @@ impl Queue {
         self.delivery.pager(&mut self.log).page_out(wanted)
     }
 
-    /// Like [`Self::page_out`], but puts the chunks' shared bodies in `bodies` without a copy.
-    #[doc(hidden)]
-    pub fn page_out_detached(&mut self, wanted: usize, bodies: &mut DetachedBodies) -> PagedOut {
-        let mut pager = self.delivery.pager(&mut self.log);
-        pager.checkpointer.detached = Some(bodies);
-        pager.page_out(wanted)
-    }
-
     /// Builds a checkpoint that rewrites the sparse chunks whose blocks are in memory, until chunks
     /// of `budget` bytes are replaced. Blocks that were loaded for this are evicted again, and the
     /// others shrink to their live records. The rules of [`Queue::checkpoint`] apply to it.
@@ -184,8 +176,52 @@ impl Queue {
         false
     }
 
+    /// Continues a leader's work after a chunk of `bytes` with the positions `range` has arrived.
+    fn finish_load(
+        &mut self,
+        id: ChunkId,
+        range: &Range<u64>,
+        bytes: usize,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.log.retime(Some(id.first.level()), range.clone());
+        if !self.log.replica.is_leader() {
+            return;
+        }
+        if self.log.n_delayed_retries() > 0
+            && let Some(level) = self.log.messages.level(id.first.level())
+        {
+            self.log.emit_all(delays::shortened_retries(level, range), fx, &mut self.delivery);
+        }
+        self.resume_after_load(now, fx);
+        self.log.parked.note_read(id.first, bytes, &mut self.log.messages);
+    }
+
+    /// Continues a leader's work that stops at a paged-out block.
+    fn resume_after_load(&mut self, now: Timestamp, fx: &mut Effects) {
+        if self.log.replica.is_leader() && !self.log.is_closed() {
+            match &mut self.delivery {
+                Work(work) => work.resume_after_load(&mut self.log, now, fx),
+                Stream(stream) => {
+                    stream.with_work(|work| work.resume_after_load(&mut self.log, now, fx));
+                    stream.wake_all(&mut self.log, fx);
+                }
+            }
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Queue {
+    /// Like [`Self::page_out`], but puts the chunks' shared bodies in `bodies` without a copy.
+    pub fn page_out_detached(&mut self, wanted: usize, bodies: &mut DetachedBodies) -> PagedOut {
+        let mut pager = self.delivery.pager(&mut self.log);
+        pager.checkpointer.detached = Some(bodies);
+        pager.page_out(wanted)
+    }
+
     /// Like [`Self::chunk_loaded`], but after `false` the queue still waits for the chunk.
-    #[doc(hidden)]
     pub fn offer_chunk(
         &mut self,
         id: ChunkId,
@@ -223,7 +259,6 @@ impl Queue {
 
     /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
     /// changes nothing.
-    #[doc(hidden)]
     pub fn restore_chunk(
         &mut self,
         id: ChunkId,
@@ -259,40 +294,5 @@ impl Queue {
         }
         self.finish_load(id, &range, data.len(), now, fx);
         Some(Restored { n_lost: absent.len() })
-    }
-
-    /// Continues a leader's work after a chunk of `bytes` with the positions `range` has arrived.
-    fn finish_load(
-        &mut self,
-        id: ChunkId,
-        range: &Range<u64>,
-        bytes: usize,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        self.log.retime(Some(id.first.level()), range.clone());
-        if !self.log.replica.is_leader() {
-            return;
-        }
-        if self.log.n_delayed_retries() > 0
-            && let Some(level) = self.log.messages.level(id.first.level())
-        {
-            self.log.emit_all(delays::shortened_retries(level, range), fx, &mut self.delivery);
-        }
-        self.resume_after_load(now, fx);
-        self.log.parked.note_read(id.first, bytes, &mut self.log.messages);
-    }
-
-    /// Continues a leader's work that stops at a paged-out block.
-    fn resume_after_load(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.log.replica.is_leader() && !self.log.is_closed() {
-            match &mut self.delivery {
-                Work(work) => work.resume_after_load(&mut self.log, now, fx),
-                Stream(stream) => {
-                    stream.with_work(|work| work.resume_after_load(&mut self.log, now, fx));
-                    stream.wake_all(&mut self.log, fx);
-                }
-            }
-        }
     }
 }
