@@ -39,7 +39,7 @@ def test_every_listener_has_a_column():
 def test_every_protocol_and_dialect_has_a_column():
     sources = set()
     for crate in PROTOCOLS.iterdir():
-        if any(re.search(r"^impl\b.*\bProtocol for |\breleased_protocol!", file.read_text(), re.MULTILINE) for file in crate.glob("src/**/*.rs")):
+        if any(re.search(r"^impl\b.*\b(Protocol|Wire) for |\breleased_protocol!", file.read_text(), re.MULTILINE) for file in crate.glob("src/**/*.rs")):
             sources |= {f"{crate.name}/{file.stem}" for file in crate.glob("src/dialect/*.rs")} or {crate.name}
     assert sources == {column.source for column in COLUMNS}
 
