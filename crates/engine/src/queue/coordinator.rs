@@ -154,7 +154,7 @@ impl Queue {
                 fx.cancelled.push((channel.connection, channel, consumer.spec.id));
             }
         }
-        self.delivery.forget_consumers();
+        self.delivery.forget_consumers(&self.log);
         self.log.close(fx);
         self.log.messages.ready().n
     }

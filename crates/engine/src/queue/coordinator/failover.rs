@@ -188,7 +188,7 @@ impl Queue {
             specs.iter_mut().for_each(|spec| stream.write_position(spec));
         }
         self.delivery.with_work(WorkDelivery::cancel_auto_delete);
-        self.delivery.forget_consumers();
+        self.delivery.forget_consumers(&self.log);
         specs
     }
 

@@ -181,13 +181,13 @@ impl Deliverer {
     }
 
     /// Removes all consumers without notifying them, and gives their credit back.
-    pub(in crate::queue) fn forget_consumers(&mut self) {
+    pub(in crate::queue) fn forget_consumers(&mut self, log: &Log) {
         if let Some(consumers) = self.consumers() {
             consumers.give_all_credit_back();
         }
         match self {
             Self::Work(work) => work.forget_consumers(),
-            Self::Stream(stream) => stream.forget_consumers(),
+            Self::Stream(stream) => stream.forget_consumers(log),
         }
     }
 }

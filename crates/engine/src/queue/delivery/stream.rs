@@ -78,9 +78,13 @@ impl StreamDelivery {
         self.with_work(|work| work.follow_settings(log, before, now, fx));
     }
 
-    pub(super) fn forget_consumers(&mut self) {
+    pub(super) fn forget_consumers(&mut self, log: &Log) {
         self.consumers = None;
-        self.groups = ConsumerGroups::default();
+        self.groups.forget_members();
+        // A leader that only pauses needs the progress, because no takeover marks its backlogs.
+        if !log.replica.is_leader() {
+            self.groups.forget_progress();
+        }
     }
 
     /// Publishes a batch that has passed the [admission](crate::queue::log::admission).

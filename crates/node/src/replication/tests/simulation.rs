@@ -133,6 +133,13 @@ fn sweep_of_producers_makes_no_publish_count_twice_at_a_deletion() {
 }
 
 #[test]
+fn group_gets_marked_repeats_after_the_only_node_was_fenced() {
+    let case = "1798820001490:DirectExchange,MirroredAllQueue,OneNode,Pause,Requeue,StreamGroups,\
+                StreamQueue:4,9,10,11,12,13,21,22,23,24,27";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -189,6 +189,23 @@ impl ConsumerGroups {
         self.changed.insert(name);
     }
 
+    /// Ends all memberships without notices. The groups keep their progress, in which the unsettled
+    /// deliveries become repeats. Unconfirmed letters are abandoned.
+    pub(in crate::queue) fn forget_members(&mut self) {
+        let Self { by_name, mut progress, mut letters, .. } = std::mem::take(self);
+        for (group, members) in by_name {
+            for range in members.iter().flat_map(|member| member.unacked.iter()) {
+                progress.entry(group.clone()).or_default().mark_repeats(range);
+            }
+        }
+        progress.retain(|_, progress| !progress.is_empty());
+        progress.values_mut().for_each(GroupProgress::shrink);
+        self.progress = progress;
+        // Tickets must not start again, because an abandoned letter can still be answered.
+        letters.abandon_all();
+        self.letters = letters;
+    }
+
     pub(in crate::queue) fn suspend(&mut self, id: ConsumerId) {
         self.change(id, |member, _| {
             if member.presence == Presence::Connected {

@@ -432,6 +432,20 @@ fn active_member_continues_on_the_next_leader_with_its_unsettled_messages() {
 }
 
 #[test]
+fn leader_that_pauses_without_its_members_repeats_only_their_unsettled_messages() {
+    let mut bench = Bench::with_messages(3);
+    bench.join(member(1, ACKS, None)).unwrap();
+    assert_eq!(bench.take(1), same(0..3));
+    bench.settle(1, 0, 1, Settlement::Requeue);
+    bench.settle(1, 1, 1, Settlement::Ack);
+    assert_eq!(bench.queue.detach_consumers().len(), 1);
+    bench.queue.pause();
+    bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
+    bench.join(member(2, ACKS, None)).unwrap();
+    assert_eq!(bench.take_repeats(2), [(0, 1), (2, 0)]);
+}
+
+#[test]
 fn two_members_that_resume_as_active_both_yield() {
     let mut bench = Bench::with_messages(10);
     bench.fail_over();
