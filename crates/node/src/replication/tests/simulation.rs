@@ -140,6 +140,11 @@ fn group_gets_marked_repeats_after_the_only_node_was_fenced() {
 }
 
 #[test]
+fn delayed_message_is_new_to_the_successor_of_a_queue_declared_during_a_fence() {
+    assert_eq!(simulate(&Case::of(1_798_820_002_967), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

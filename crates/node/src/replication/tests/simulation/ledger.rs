@@ -683,6 +683,15 @@ impl Ledger {
         (0..self.messages.len()).for_each(|number| self.pass_on_repeats(number));
     }
 
+    /// A queue whose declare was in doubt was promised nothing, but takes the ids of the moved
+    /// messages that it has delivered along. The next queue of its name takes a repeat as new.
+    pub(super) fn uncertain_queue_deleted(&mut self, queue: usize) {
+        for fate in self.fates(queue) {
+            fate.may_repeat |= fate.is_moved() && fate.delivered_at.is_some();
+        }
+        (0..self.messages.len()).for_each(|number| self.pass_on_repeats(number));
+    }
+
     /// Notes the time in those of the chosen messages that may have reached a queue.
     fn may_have_gone(&mut self, queue: usize, is_chosen: impl Fn(&Message) -> bool) {
         for number in 0..self.messages.len() {

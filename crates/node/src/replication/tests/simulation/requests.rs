@@ -94,7 +94,8 @@ impl OpenRequest {
             Request::DeclareQueue(queue) => {
                 let name = &scene.plan.queues[queue].name;
                 let found = scene.world.node(machine).unwrap().find_queue("/", name).ok();
-                let id = found.map(|meta| meta.id).filter(|id| scene.is_in_service(*id));
+                let existing = found.map(|meta| meta.id).filter(|id| scene.exists(*id));
+                let id = existing.filter(|id| scene.is_in_service(*id));
                 if let (Some(id), Some(version)) = (id, self.version) {
                     scene.routes.declared(queue, id, version, &mut scene.ledger);
                     if scene.routes.id(queue) == Some(id)
@@ -102,6 +103,11 @@ impl OpenRequest {
                     {
                         scene.routes.renewed(queue, self.sent_at);
                     }
+                }
+                if let Some(id) = existing
+                    && scene.routes.id(queue) != Some(id)
+                {
+                    scene.routes.declared_in_doubt(queue, id);
                 }
                 scene.routes.renewal_ended(queue);
             }

@@ -3,6 +3,8 @@
 //! Clients on all nodes declare, bind and delete the same names concurrently. A route is certain
 //! once its declare or bind is answered, unless something that can remove it overlapped that call.
 
+use std::collections::BTreeSet;
+
 use leveret_engine::QueueId;
 
 use super::ledger::{Actor, Ledger, Target};
@@ -20,6 +22,8 @@ pub(super) struct Routes {
 struct QueueRoutes {
     /// The queue that has this name, once a declare of it is answered.
     life: Option<Life>,
+    /// The queues of this name that clients use although their declares were in doubt.
+    uncertain: BTreeSet<QueueId>,
     /// The route through the default exchange.
     own: Route,
     /// The route through each exchange.
@@ -103,6 +107,21 @@ impl Routes {
         let routes = &mut self.queues[queue];
         routes.life.get_or_insert(Life { id, is_orphaned: false });
         routes.own.is_certain = true;
+    }
+
+    /// Records an existing queue whose answered declare has not made it [known](Self::id).
+    pub(super) fn declared_in_doubt(&mut self, queue: usize, id: QueueId) {
+        self.queues[queue].uncertain.insert(id);
+    }
+
+    /// Returns the queues from [`Self::declared_in_doubt`] that have not gone yet.
+    pub(super) fn uncertain_ids(&self, queue: usize) -> Vec<QueueId> {
+        self.queues[queue].uncertain.iter().copied().collect()
+    }
+
+    pub(super) fn uncertain_deleted(&mut self, queue: usize, id: QueueId, ledger: &mut Ledger) {
+        self.queues[queue].uncertain.remove(&id);
+        ledger.uncertain_queue_deleted(queue);
     }
 
     /// Records a declare that only a pause of another node can hold up.

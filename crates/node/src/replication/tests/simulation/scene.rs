@@ -231,6 +231,11 @@ impl Scene {
             if self.routes.id(queue).is_some_and(|id| !self.exists(id)) {
                 self.routes.deleted(queue, &mut self.ledger);
             }
+            for id in self.routes.uncertain_ids(queue) {
+                if !self.exists(id) {
+                    self.routes.uncertain_deleted(queue, id, &mut self.ledger);
+                }
+            }
         }
     }
 

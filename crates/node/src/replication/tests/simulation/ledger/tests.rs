@@ -57,6 +57,16 @@ fn age_of_a_run_does_not_excuse_a_nack() {
 }
 
 #[test]
+#[should_panic(expected = "again without the flag")]
+fn end_of_an_uncertain_queue_does_not_excuse_the_repeat_of_a_publish() {
+    let mut ledger = ledger_with(&[]);
+    let number = store(&mut ledger);
+    consume(&mut ledger, number, Settled::Return);
+    ledger.uncertain_queue_deleted(SOURCE);
+    consume(&mut ledger, number, Settled::Ack);
+}
+
+#[test]
 fn drop_of_a_duplicate_does_not_account_for_its_original() {
     let mut ledger = ledger_with(&[Feature::Deduplicates]);
     let number = store(&mut ledger);
