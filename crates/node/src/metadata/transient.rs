@@ -58,8 +58,6 @@ pub(crate) struct Transients {
     transfers: Transfers,
     pub(super) expected: Expected,
     is_fenced: bool,
-    /// Whether this node is fenced or stopped. The fencing of a drained node makes it stopped.
-    is_down: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
     /// Whether this node was in sync at its last lease renewal, and has not been fenced since.
@@ -225,7 +223,6 @@ impl RegistryUpdate<'_> {
         let (members, is_fenced) =
             self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
         self.state.is_fenced = is_fenced;
-        self.state.is_down = !members.iter().any(|it| it.node == self.me.node && it.is_live);
         let has_changed = self.state.registry.set_members(members);
         if has_changed {
             self.recheck_queues();
@@ -387,7 +384,7 @@ impl TransientSync {
             let state = &mut *self.transients.lock();
             // A fenced node is not fenced again when it loses contact. Only its lease shows that.
             let has_lapsed = state.lease_until != Timestamp(0) && state.lease_until <= now;
-            is_interrupted = has_lapsed && state.is_down;
+            is_interrupted = has_lapsed && self.is_down_in(&state.registry);
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
@@ -404,7 +401,13 @@ impl TransientSync {
 
     /// Returns whether the cluster commands so far have left this node fenced or stopped.
     pub(super) fn is_down(&self) -> bool {
-        self.transients.lock().is_down
+        self.is_down_in(&self.transients.lock().registry)
+    }
+
+    /// The fencing of a drained node makes it stopped, so `is_fenced` does not cover this.
+    fn is_down_in(&self, registry: &Registry) -> bool {
+        let Some(me) = self.peers.membership() else { return false };
+        !registry.members().iter().any(|it| it.node == me.node && it.is_live)
     }
 
     /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be
