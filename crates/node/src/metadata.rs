@@ -51,7 +51,7 @@ use crate::stats::Stats;
 #[cfg(test)]
 pub(crate) use self::transient::EXPECTED_MS;
 
-/// The reply text that such a client gets, with code 320.
+/// The reply text, with code 320, for the clients of a fenced node's non-durable queues.
 const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
                                       non-durable queues may have missed messages";
 
