@@ -251,7 +251,8 @@ impl Surplus {
 
     /// Records that consumers have taken all published messages.
     fn clear(&mut self) {
-        (self.bytes, self.is_full) = (0, false);
+        self.bytes = 0;
+        self.is_full = false;
     }
 
     /// Returns whether a message waits for [`Self::clear`].

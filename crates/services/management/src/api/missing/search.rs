@@ -317,7 +317,8 @@ mod tests {
         if scan.queue.0 == 1 {
             return Err(WorkbenchError::NotLeader);
         }
-        let (era, first) = (Era::default(), scan.from.map_or(0, |from| from.seq.0));
+        let era = Era::default();
+        let first = scan.from.map_or(0, |from| from.seq.0);
         let mut positions = (first..scan.queue.0).map(|at| Cursor { era, seq: Seq(at) });
         let next = with_message(&Table::new(), |it| positions.find(|_| visit(it).is_break()));
         let outline = QueueOutline { era, counts: QueueCounts::default(), ends: Vec::new() };
@@ -332,7 +333,8 @@ mod tests {
         *fake.scan.lock().unwrap() = scan_stored;
         let time = Cell::new(Timestamp(0));
         let now = || time.replace(time.get().plus(ms));
-        let (mut steps, mut next) = (Vec::new(), Some(Place::default()));
+        let mut steps = Vec::new();
+        let mut next = Some(Place::default());
         while let Some(place) = next {
             let (step, rest) = Step::new(&*fake, id, &now).run(&queues, &place);
             next = rest.map(|place| {
