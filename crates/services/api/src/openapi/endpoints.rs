@@ -483,9 +483,9 @@ fn health() -> Vec<Endpoint> {
         get("/health/checks/reached-target-cluster-size", Anonymous, health_check(),
             "Fails while fewer than `cluster_formation.target_cluster_size_hint` nodes run."),
         get("/healthchecks/node", Management, health_check(),
-            "Fails if this node has an alarm."),
+            "Fails if this node has an alarm or sees a partition."),
         get("/healthchecks/node/{name}", Management, health_check(),
-            "Fails if this node has an alarm; `name` must be this node."),
+            "Fails if this node has an alarm or sees a partition; `name` must be this node."),
         get("/aliveness-test/{vhost}", Management, health_check(),
             "Checks that the vhost exists, the user may connect to it, and the node is part of a \
              majority. Sends no message."),
