@@ -145,6 +145,14 @@ fn delayed_message_is_new_to_the_successor_of_a_queue_declared_during_a_fence() 
 }
 
 #[test]
+fn group_gets_marked_repeats_after_a_reset_has_lost_a_requeue() {
+    for seed in [1636, 2082, 2424, 3481] {
+        let case = format!("{seed}:Requeue,ResetConnection,StreamGroups,StreamQueue");
+        assert_eq!(simulate(&case.parse().unwrap(), false).violation, None, "{case}");
+    }
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -125,6 +125,13 @@ impl ConsumerGroups {
         held: &[SeqRange],
         now: Timestamp,
     ) {
+        if let Some(earlier) = find(&self.by_name, &self.names, spec.id) {
+            // Its client has had these, and a requeue can be lost with a peer connection.
+            for range in earlier.held_in(0..next) {
+                let group = earlier.membership.group.clone();
+                self.progress.entry(group).or_default().mark_repeats(range);
+            }
+        }
         self.remove(spec.id);
         let name = membership.group.clone();
         let standing = membership.standing;

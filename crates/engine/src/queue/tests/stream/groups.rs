@@ -446,6 +446,18 @@ fn leader_that_pauses_without_its_members_repeats_only_their_unsettled_messages(
 }
 
 #[test]
+fn message_whose_requeue_was_lost_is_marked_unlike_one_that_never_arrived() {
+    let mut bench = Bench::with_messages(2);
+    bench.join(member(1, ACKS, None)).unwrap();
+    assert_eq!(bench.take(1), same(0..2));
+    bench.resume(resuming(member(1, ACKS, None), Standing::Yielding, 1), &[]);
+    let mut out = Vec::new();
+    bench.queue.take(ConsumerId(1), ALL, bench.now, &mut out, &mut bench.fx);
+    let marks = Vec::from_iter(out.iter().map(|it| (it.first_seq.index(), it.redelivered)));
+    assert_eq!(marks, [(0, true), (1, false)]);
+}
+
+#[test]
 fn two_members_that_resume_as_active_both_yield() {
     let mut bench = Bench::with_messages(10);
     bench.fail_over();
