@@ -172,7 +172,6 @@ impl Log {
     /// the caller must forget what it has derived from their states.
     pub(super) fn requeue_all(&mut self) {
         self.messages.requeue_all(self.settings.stream.is_none());
-        self.parked.rebuild(&self.messages);
     }
 
     #[inline]

@@ -378,15 +378,24 @@ impl DeadLetterRouter {
         }
     }
 
+    /// Returns whether a letter's queue has outlived the epoch in which the letter was sent. A
+    /// paused queue is between two epochs.
+    fn has_epoch_ended(&self, letter: Letter) -> bool {
+        let peers = self.state.peers();
+        if peers.leads(letter.queue) {
+            letter.epoch < peers.own_epoch(letter.queue)
+        } else {
+            self.state.queues().get(letter.queue).is_some()
+        }
+    }
+
     pub(crate) fn complete_letter(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {
         if outcome.letter.is_of_group {
             return self.of_groups().complete(outcome, turn);
         }
         let LetterOutcome { letter, mut is_done, mut dropped } = outcome;
         // A target refuses the letters of an earlier epoch, which this node may have led too.
-        if dropped == Some(DropCause::DeadLetterRefused)
-            && letter.epoch < self.state.peers().own_epoch(letter.queue)
-        {
+        if dropped == Some(DropCause::DeadLetterRefused) && self.has_epoch_ended(letter) {
             is_done = false;
             dropped = None;
         }

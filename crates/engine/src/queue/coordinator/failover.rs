@@ -65,11 +65,15 @@ impl Queue {
         }
         self.log.ops.refuse_all(fx);
         self.pause();
+        // The next leader sends the letters again, and a follower must ignore their answers.
+        self.log.parked.rebuild(&self.log.messages);
     }
 
     /// Pauses delivery while the queue is leaderless and no other replica could take over.
     /// Unacknowledged messages become ready, and nothing is delivered until
-    /// [`Queue::set_delivery_enabled`]. Publisher confirms continue.
+    /// [`Queue::set_delivery_enabled`]. Publisher confirms continue. Letters stay in flight,
+    /// because their answers still arrive, and no target would recognise the repeat of one without
+    /// an id.
     pub fn pause(&mut self) {
         self.log.replica.interrupt();
         self.unassign_all();

@@ -176,6 +176,26 @@ fn remote_target_that_has_refused_gets_one_message_at_a_time() {
 }
 
 #[test]
+fn pause_repeats_no_message_to_any_target() {
+    let mut exchange = Exchange::new(|_| vec![HEALTHY, LOCAL, REMOTE]);
+    exchange.publish(0..3, 8, |number| if number < 2 { 1 } else { 50 });
+    exchange.pass(1);
+    exchange.bench.queue.pause();
+    exchange.local_room = 3;
+    exchange.pass(100);
+    assert_eq!(exchange.healthy, [0, 1]);
+    assert!(exchange.local.is_empty());
+
+    let Bench { queue, now, fx } = &mut exchange.bench;
+    queue.set_delivery_enabled(true, *now, fx);
+    exchange.pass(DEAD_LETTER_RETRY_MS);
+    assert_eq!(exchange.answer_remote(LetterAnswer::Accepted), [0, 1, 2]);
+    assert_eq!(exchange.healthy, [0, 1, 2]);
+    assert_eq!(exchange.local, [0, 1, 2]);
+    assert_eq!(exchange.n_delayed(), 0);
+}
+
+#[test]
 fn held_messages_follow_a_changed_route() {
     let mut exchange = Exchange::new(|_| vec![LOCAL]);
     exchange.publish(0..5, 8, |_| 1);

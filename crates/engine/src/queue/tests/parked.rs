@@ -141,6 +141,39 @@ fn refused_dead_letter_is_retried_later() {
 }
 
 #[test]
+fn pause_keeps_dead_letters_in_flight() {
+    let mut queue = Fixture::new(|_| {});
+    queue.reject(1..4);
+    let sent = queue.dead_letters();
+    queue.bench.queue.pause();
+    queue.answer(sent[0].0, true);
+    queue.answer(sent[1].0, false);
+    assert_eq!((queue.dead(), queue.dead_letters()), (2, vec![]));
+
+    queue.bench.queue.set_delivery_enabled(true, queue.bench.now, &mut queue.bench.fx);
+    queue.bench.tick(DEAD_LETTER_RETRY_MS);
+    assert_eq!(numbers(&queue.dead_letters()), [2], "only the refused letter is repeated");
+    queue.answer(sent[1].0, true);
+    queue.answer(sent[2].0, true);
+    assert_eq!(queue.dead(), 0);
+}
+
+#[test]
+fn step_down_voids_dead_letters_in_flight() {
+    let mut queue = Fixture::new(|_| {});
+    queue.reject(1..3);
+    let sent = queue.dead_letters();
+    queue.bench.queue.step_down(&mut queue.bench.fx);
+    queue.answer(sent[0].0, true);
+    assert_eq!(queue.dead(), 2);
+
+    let last = queue.bench.queue.log().last_op().unwrap();
+    queue.bench.queue.become_leader(last, queue.bench.now, &mut queue.bench.fx);
+    queue.bench.queue.set_delivery_enabled(true, queue.bench.now, &mut queue.bench.fx);
+    assert_eq!(queue.dead_letters(), sent);
+}
+
+#[test]
 fn retried_dead_letters_keep_their_order() {
     let mut queue = Fixture::new(|_| {});
     for end in [3, 6, 9] {
