@@ -16,6 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use leveret_tests::codec::PropertiesWriter;
+use leveret_tests::tx;
 use leveret_tests::{
     Client, Login, Management, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause,
     text,
@@ -123,6 +124,33 @@ fn small_dead_letters_reach_a_wide_fan_out_in_order() {
     });
     client.consume(1, "target59", "", true);
     assert!((0..N_MESSAGES).all(|n| client.next_message(1).body == body(n)));
+}
+
+#[test]
+fn transaction_of_small_messages_reaches_a_wide_fan_out() {
+    const N_MESSAGES: u32 = 1000;
+    for mode in [1, 2] {
+        let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+        let mut client = Client::connect(nodes.brokers()[0]);
+        let targets = Vec::from_iter((0..100).map(|n| format!("target{n}")));
+        for target in &targets {
+            client.declare_durable(1, target, arguments([]));
+            let path = format!("/api/bindings/%2f/e/amq.fanout/q/{target}");
+            assert_eq!(nodes.http().request("POST", &path, "{}").0, 201);
+        }
+        let properties =
+            PropertiesWriter { delivery_mode: Some(mode), ..PropertiesWriter::default() };
+        let body = |n: u32| n.to_be_bytes().repeat(1000);
+        client.call(1, tx::Select {});
+        for n in 0..N_MESSAGES {
+            client.publish(1, &Outgoing::new("amq.fanout", "", body(n)).with(&properties));
+        }
+        client.call(1, tx::Commit {});
+        await_lengths(&mut client, &targets, N_MESSAGES);
+        client.consume(1, "target99", "", true);
+        assert!((0..N_MESSAGES).all(|n| client.next_message(1).body == body(n)));
+        nodes.check_peaks();
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! slow path in `publisher/route.rs`.
 
 pub(crate) mod commit;
+mod fan_out;
 pub(crate) mod message;
 pub(crate) mod outcomes;
 pub(crate) mod reserved;

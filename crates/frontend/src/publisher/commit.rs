@@ -17,11 +17,12 @@ use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, LookupError, Schedule};
 use leveret_model::record::sections::Sections;
 use leveret_model::{
-    BrokerError, ChannelKey, NewRecord, QueueId, Record, Timestamp, Topology, session,
+    Body, BrokerError, ChannelKey, NewRecord, QueueId, Record, Timestamp, Topology, session,
 };
 use smallvec::SmallVec;
 
 use super::Publisher;
+use super::fan_out::FanOut;
 use super::message::message_ttl;
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::route::{publish_copies, route_deferred_at};
@@ -38,6 +39,8 @@ const OPEN_CHECKS_MAX: usize = 256;
 pub struct Commit {
     key: ChannelKey,
     messages: StagedMessages,
+    /// Unlike that of `messages`, it includes the copies that rules make.
+    fan_out: FanOut,
     /// The queues of the messages. Those from `n_asked` on are not asked for room yet.
     demands: Vec<(QueueId, Demand)>,
     n_asked: usize,
@@ -87,6 +90,7 @@ impl Commit {
         messages.skip_disabled_queues(&broker.topology());
         let mut demands = BTreeMap::<QueueId, Demand>::new();
         let mut refusal = None;
+        let mut fan_out = FanOut::default();
         let preview = Screening { is_preview: true, ..Screening::default() };
         for (stored, route) in messages.iter() {
             let found = Destinations::of(&stored, route, preview, client, broker, now);
@@ -96,6 +100,7 @@ impl Commit {
             if refusal.is_none() {
                 refusal = refusal_for_session(&stored, &found.queues, &broker.topology());
             }
+            fan_out.add(&stored.to_new(), found.queues.len() + found.copies.len());
             let is_scheduled = Schedule::of(&stored).is_some_and(|it| it.due > now);
             for queue in found.queues.into_iter().chain(found.copies.iter().map(|it| it.queue)) {
                 let demand = demands.entry(queue).or_default();
@@ -108,6 +113,7 @@ impl Commit {
         Self {
             key,
             messages,
+            fan_out,
             demands,
             n_asked: 0,
             n_answered: 0,
@@ -212,7 +218,7 @@ impl Commit {
                 let sections = if is_admitted { sections.admitted() } else { sections.into() };
                 broker.set_sections(sections.view());
             }
-            publish_one(&stored, route, hooks, client, broker, now);
+            publish_one(&stored, route, self.fan_out, hooks, client, broker, now);
         }
         broker.set_sections(Sections::NONE);
     }
@@ -283,6 +289,7 @@ impl Destinations {
 fn publish_one<B: Broker>(
     stored: &Record<'_>,
     route: &StagedRoute,
+    fan_out: FanOut,
     hooks: &mut impl CommitHooks,
     client: &mut ClientState,
     broker: &mut B,
@@ -318,6 +325,8 @@ fn publish_one<B: Broker>(
     if let Some(ticket) = screening.ticket {
         confirm = broker.track(ticket, n_queues, confirm);
     }
+    let shared = fan_out.share(record.body, n_queues);
+    let record = NewRecord { body: shared.as_ref().map_or(record.body, Body::Shared), ..record };
     for queue in &found.queues {
         broker.publish(*queue, &record, confirm);
     }

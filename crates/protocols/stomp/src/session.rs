@@ -194,7 +194,7 @@ impl StompSession {
                 let object = ObjectCharge::for_transaction(cx.client, cx.broker);
                 self.transactions.begin(frame, &cx.client.vhost, object, cx.terms)
             }
-            (b"COMMIT", _) => self.plan_commit(frame),
+            (b"COMMIT", _) => self.plan_commit(frame, &*cx.broker),
             (b"ABORT", _) => self.transactions.take(frame).map(drop),
             (b"DISCONNECT", _) => {
                 self.stop(cx);
@@ -451,13 +451,13 @@ impl StompSession {
     }
 
     /// Plans a COMMIT in the steps of a [`Commit`]. Its frames are charged already.
-    fn plan_commit(&mut self, frame: Frame<'_>) -> Outcome {
+    fn plan_commit(&mut self, frame: Frame<'_>, broker: &impl Broker) -> Outcome {
         let transaction = self.transactions.take(frame)?;
         let checked = self.subscriptions.check_settles(&transaction.settles, &self.subscriber);
         checked.map_err(Fault::into_fatal)?;
         let receipt_of = |send: &StoredFrame| send.view().get("receipt").map(Vec::from);
         let receipts = Vec::from_iter(transaction.sends.iter().filter_map(receipt_of));
-        self.staged = Some(Box::default());
+        self.staged = Some(Box::new(StagedMessages::uncharged(broker)));
         // The check begins with the SENDs, which need their rights to be staged.
         self.is_commit_refused = true;
         self.ops.extend(transaction.sends.into_iter().map(Op::Send));
@@ -474,6 +474,9 @@ impl StompSession {
         self.is_commit_refused = !staged.is_too_large();
         match staged.failure() {
             None => staged.check_rights(cx.client, &*cx.broker)?,
+            Some(StagingFailure::TooManyCopies) => {
+                return Err(Fault::fatal("Transaction too large", StagingFailure::COPIES_REASON));
+            }
             Some(StagingFailure::Refused) => return Err(Fault::rejected()),
             Some(_) => {
                 return Err(Fault::fatal("Transaction too large", "Its messages do not fit"));

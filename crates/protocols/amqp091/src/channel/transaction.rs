@@ -244,6 +244,10 @@ fn error_of(failure: StagingFailure) -> ChannelError {
             let reply = ErrorReply::new(ReplyCode::PRECONDITION_FAILED, &refusal.to_string());
             ChannelError::Refused(reply)
         }
+        StagingFailure::TooManyCopies => {
+            let reason = StagingFailure::COPIES_REASON;
+            ChannelError::Refused(ErrorReply::new(ReplyCode::PRECONDITION_FAILED, reason))
+        }
         StagingFailure::Refused => ChannelError::PartialTx,
     }
 }
