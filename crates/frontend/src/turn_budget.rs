@@ -5,6 +5,9 @@ use leveret_model::BODY_BY_REFERENCE;
 
 use crate::limits::ROUTED_PER_TURN_MAX;
 
+/// The size from which a body takes much more memory than a reference to it.
+pub(crate) const FAN_OUT_SHARED_BYTES_MIN: usize = 256;
+
 /// The copied bytes that count as one routed message, so that a turn copies about 8 MiB at most.
 /// Backpressure acts only between turns.
 const COPIED_BYTES_PER_ROUTE: usize = 512;
@@ -30,6 +33,15 @@ impl TurnBudget {
     #[must_use]
     pub fn remaining(&self) -> u64 {
         self.turn_ends_at.saturating_sub(self.routed)
+    }
+
+    /// Returns the size from which queues are to share a body. It is lower once the budget is
+    /// spent, for a batch that cannot wait for the next turn.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn shared_bytes_min(&self) -> usize {
+        if self.remaining() == 0 { FAN_OUT_SHARED_BYTES_MIN } else { BODY_BY_REFERENCE }
     }
 
     #[inline]

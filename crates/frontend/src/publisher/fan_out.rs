@@ -6,11 +6,10 @@
 use bytes::Bytes;
 use leveret_model::{Body, NewRecord};
 
+use crate::turn_budget::FAN_OUT_SHARED_BYTES_MIN;
+
 /// The bytes that a commit may copy without sharing, about as many as any other turn.
 const UNSHARED_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-/// The size from which a body takes much more memory than a reference to it.
-const FAN_OUT_SHARED_BYTES_MIN: usize = 256;
 
 /// The sizes of a transaction's copies, without the first of each message.
 #[derive(Clone, Copy, Debug, Default)]

@@ -25,7 +25,10 @@ pub(crate) fn publish_converted<B: Broker>(
     now: Timestamp,
 ) -> Result<(), Box<PublishError>> {
     let Converted { properties, body, .. } = *converted;
-    let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| assembly::share(body, assembled));
+    // A transaction shares its small bodies at the commit.
+    let shared_min =
+        if transaction.is_some() { BODY_BY_REFERENCE } else { client.budget.shared_bytes_min() };
+    let shared_body = (body.len() >= shared_min).then(|| assembly::share(body, assembled));
     let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
     let message = leveret_frontend::Message { address, mandatory: false, properties, body };
     if !sections.is_empty() {

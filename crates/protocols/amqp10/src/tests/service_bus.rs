@@ -1,6 +1,7 @@
 //! Tests of the dialect of Service Bus.
 
 mod access;
+mod fan_out;
 mod links;
 mod locks;
 mod messages;
