@@ -171,6 +171,10 @@ impl Publisher {
             let staged = Staged::Routed { targets, mandatory, only_delayed: false, screening };
             return context.hooks.stage(record, staged);
         }
+        let size_of_copy = |copy: &RuleCopy| copy.record(record).stored_len();
+        let bytes =
+            targets.len() * record.stored_len() + copies.iter().map(size_of_copy).sum::<usize>();
+        context.client.budget.spend_on_copies(all.len(), bytes / all.len());
         let mut confirm = self.confirms.as_mut().map(|confirms| {
             context.client.unconfirmed += 1;
             let exchange = context.stats.current_exchange();

@@ -42,3 +42,8 @@ fn batch_shares_its_small_bodies_beyond_the_budget_of_the_turn() {
     assert_eq!(n_shared_in_batch(None, 4), 0);
     assert!(n_shared_in_batch(None, 24) >= 12);
 }
+
+#[test]
+fn copies_of_rules_spend_the_budget_of_the_turn() {
+    assert!(n_shared_in_batch(Some("SET a = 1"), 24) >= 12);
+}
