@@ -28,6 +28,7 @@ use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
 use message::{Message, NO_PROPERTIES, PlainMessage, Put};
 use outcomes::{Exceptions, PublishOutcome};
+use staged::StagedMessages;
 
 /// The protocol-specific parts of a publish. The defaults suit a protocol without transactions and
 /// direct reply-to consumers.
@@ -82,6 +83,12 @@ pub trait PublishHooks {
 
     /// Adds an admitted and routed message to the open transaction.
     fn stage(&mut self, _record: &NewRecord<'_>, _staged: Staged<'_>) {}
+
+    /// Returns the messages of the open transaction.
+    #[doc(hidden)]
+    fn staged_messages(&mut self) -> Option<&mut StagedMessages> {
+        None
+    }
 }
 
 /// The keys of a topic that contains dots, or that is too long for a routing key.

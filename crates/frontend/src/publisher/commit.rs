@@ -39,7 +39,7 @@ const OPEN_CHECKS_MAX: usize = 256;
 pub struct Commit {
     key: ChannelKey,
     messages: StagedMessages,
-    /// Unlike that of `messages`, it includes the copies that rules make.
+    /// Unlike that of `messages`, it follows the routes at the time of the commit.
     fan_out: FanOut,
     /// The queues of the messages. Those from `n_asked` on are not asked for room yet.
     demands: Vec<(QueueId, Demand)>,
@@ -100,7 +100,9 @@ impl Commit {
             if refusal.is_none() {
                 refusal = refusal_for_session(&stored, &found.queues, &broker.topology());
             }
-            fan_out.add(&stored.to_new(), found.queues.len() + found.copies.len());
+            let record = stored.to_new();
+            fan_out.add(&record, stored.sections(), found.queues.len());
+            fan_out.add_rule_copies(&record, &found.copies);
             let is_scheduled = Schedule::of(&stored).is_some_and(|it| it.due > now);
             for queue in found.queues.into_iter().chain(found.copies.iter().map(|it| it.queue)) {
                 let demand = demands.entry(queue).or_default();

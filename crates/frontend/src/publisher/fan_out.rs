@@ -4,6 +4,8 @@
 //! therefore share even small bodies, and a transaction fails if it cannot fit nevertheless.
 
 use bytes::Bytes;
+use leveret_model::exchange::rules::RuleCopy;
+use leveret_model::record::sections::Sections;
 use leveret_model::{Body, NewRecord};
 
 use crate::turn_budget::FAN_OUT_SHARED_BYTES_MIN;
@@ -19,10 +21,20 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    /// Counts a message.
-    pub(super) fn add(&mut self, record: &NewRecord<'_>, n_queues: usize) {
-        let n_copies = n_queues.saturating_sub(1);
-        let len = record.stored_len();
+    /// Counts a message for the queues that get it unchanged.
+    pub(super) fn add(&mut self, record: &NewRecord<'_>, sections: Sections<'_>, n_queues: usize) {
+        self.count(record, sections, n_queues.saturating_sub(1));
+    }
+
+    /// Counts the copies that rules make of a message.
+    pub(super) fn add_rule_copies(&mut self, record: &NewRecord<'_>, copies: &[RuleCopy]) {
+        for copy in copies.iter().skip(1) {
+            self.count(&copy.record(record), copy.sections.view(), 1);
+        }
+    }
+
+    fn count(&mut self, record: &NewRecord<'_>, sections: Sections<'_>, n_copies: usize) {
+        let len = record.stored_len() + sections.as_bytes().len();
         let least = match record.body {
             Body::Inline(body) if body.len() < FAN_OUT_SHARED_BYTES_MIN => len,
             Body::Inline(body) => len - body.len() + size_of::<Bytes>(),

@@ -165,6 +165,9 @@ impl Publisher {
         context.client.budget.spend(all.len() as u64);
         context.stats.record_routed(&all, 1);
         if context.hooks.is_transactional() {
+            if let Some(messages) = context.hooks.staged_messages() {
+                messages.count_rule_copies(record, copies);
+            }
             // The commit makes the copies again.
             let screening = Screening { is_deferred: true, ..screening };
             let mandatory = message.mandatory;

@@ -4,6 +4,7 @@
 //! message for a stateful exchange is routed again then, because a transaction that is rolled back
 //! must not change the exchange's state.
 
+use leveret_model::exchange::rules::RuleCopy;
 use leveret_model::record::sections::Sections;
 use leveret_model::{Block, Body, BrokerError, NewRecord, Permission, QueueId, Record, Topology};
 use smallvec::SmallVec;
@@ -90,6 +91,11 @@ impl StagedMessages {
         }
     }
 
+    /// Counts the copies that rules make of the message that is staged next.
+    pub(super) fn count_rule_copies(&mut self, record: &NewRecord<'_>, copies: &[RuleCopy]) {
+        self.fan_out.add_rule_copies(record, copies);
+    }
+
     fn push(
         &mut self,
         record: &NewRecord<'_>,
@@ -116,7 +122,7 @@ impl StagedMessages {
         if self.bytes > TRANSACTION_BYTES_MAX {
             return Err(StagingFailure::TooLarge);
         }
-        self.fan_out.add(record, route.targets.len());
+        self.fan_out.add(record, sections, route.targets.len());
         if self.memory_bytes.is_some_and(|memory| self.fan_out.least_bytes() > memory) {
             return Err(StagingFailure::TooManyCopies);
         }

@@ -5,7 +5,7 @@ use leveret_amqp10::Converted;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{
     ChannelStats, ClientState, PublishContext, PublishError, PublishHooks, Publisher, Staged,
-    assembly,
+    StagedMessages, assembly,
 };
 use leveret_model::record::sections::Sections;
 use leveret_model::{BODY_BY_REFERENCE, Body, NewRecord, Timestamp};
@@ -59,6 +59,10 @@ impl PublishHooks for Hooks<'_> {
     #[inline]
     fn is_transactional(&self) -> bool {
         self.transaction.is_some()
+    }
+
+    fn staged_messages(&mut self) -> Option<&mut StagedMessages> {
+        self.transaction.as_mut()?.messages.as_mut()
     }
 
     fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {

@@ -19,7 +19,7 @@ use crate::error::{ChannelError, Fault};
 /// The uncommitted publishes of a transactional channel.
 #[derive(Debug)]
 pub(crate) struct Transaction {
-    messages: StagedMessages,
+    pub(super) messages: StagedMessages,
     state: State,
 }
 

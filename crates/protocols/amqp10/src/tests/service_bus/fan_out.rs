@@ -47,3 +47,17 @@ fn batch_shares_its_small_bodies_beyond_the_budget_of_the_turn() {
 fn copies_of_rules_spend_the_budget_of_the_turn() {
     assert!(n_shared_in_batch(Some("SET a = 1"), 24) >= 12);
 }
+
+#[test]
+fn transaction_fails_if_the_copies_of_rules_exceed_the_memory() {
+    for (n, result) in [(5, "0..=0 accepted"), (120, "0..=0 rejected")] {
+        let mut world = with_topic(Some("SET a = 1"));
+        world.node.objects.set_memory(4 << 20);
+        let id = world.begin();
+        for _ in 0..n {
+            world.send_in(&id, TO_QUEUE, &message(&Head::default(), &[7; 200]));
+        }
+        let responses = world.commit(&id);
+        assert!(responses.concat().starts_with(result), "{responses:?}");
+    }
+}
