@@ -136,6 +136,16 @@ impl Batches {
         if ends_entry && batch.block.is_full() { self.last_is_full() } else { Push::Room }
     }
 
+    /// Returns a queue's batch for an early flush, if it has bodies by reference.
+    pub(crate) fn end_shared_block(&mut self, queue: QueueId) -> Option<&mut QueueBatch> {
+        let batch = &mut self.batches[*self.by_queue.get(&queue)?];
+        if batch.block.shared_bodies().is_empty() {
+            return None;
+        }
+        self.confirm_sampler.on_flush(&batch.confirms);
+        Some(batch)
+    }
+
     #[cold]
     fn last_is_full(&mut self) -> Push<'_> {
         let batch = &mut self.batches[self.last];

@@ -89,6 +89,13 @@ impl<'n, 's> NodeBroker<'n, 's> {
     ) {
         let is_same = |last: &Bytes| std::ptr::eq::<[u8]>(&raw const **last, &raw const **body);
         let last = self.last_large_body.take().filter(is_same);
+        // A commit record shares all bodies of a block or none, and recovery reads every repeat.
+        if last.is_some()
+            && body.len() >= leveret_engine::BLOCK_TARGET
+            && let Some(batch) = self.batches.end_shared_block(queue)
+        {
+            flush_publishes(self.services, self.handle, self.turn, batch);
+        }
         let memory = self.services.state.memory();
         let tracked =
             last.unwrap_or_else(|| memory.track_in(self.handle.opened_vhost(), body.clone()));

@@ -98,7 +98,7 @@ impl Client {
         std::mem::take(&mut self.replies)
     }
 
-    fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
+    pub(crate) fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
         let mut broker =
             NodeBroker::new(self.node.clients(), &self.handle, &mut self.pending, &mut turn);

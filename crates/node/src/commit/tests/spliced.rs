@@ -3,12 +3,14 @@
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_engine::Settlement;
+use leveret_engine::{Body, NewRecord, Settlement, Timestamp};
+use leveret_frontend::contract::Broker as _;
 use leveret_store::MessageStore;
 
 use super::Bench;
 use crate::commit::group::SPLIT_SPLICED_BYTES;
 use crate::commit::{SPLICED_BODY_BYTES_MIN, SealedGroup};
+use crate::testing::Client;
 
 fn seal_spliced(bench: &Bench) -> SealedGroup {
     let group = bench.node.seal_spliced(Waker::noop(), &mut || bench.store.allocate_slot());
@@ -93,4 +95,28 @@ fn record_with_large_splices_is_split_from_its_new_slots() {
     let mut group = seal_spliced(&bench);
     assert_eq!(group.split_new_slots().map(|slots| slots.checkpoints.len()), Some(2));
     assert!(group.batch.is_record_only());
+}
+
+#[test]
+fn large_body_is_written_once_although_its_queues_got_different_messages_before() {
+    let bench = Bench::new();
+    let [first, second, large] = [5000, 6000, 1 << 20].map(|len| Bytes::from(vec![7; len]));
+    let queues = [bench.main.id, bench.dead.id].into_iter().cycle();
+    Client::new(&bench.node, Timestamp(0)).turn(|broker| {
+        for (queue, body) in queues.zip([&first, &second, &large, &large]) {
+            let record = NewRecord {
+                address: b"\x00\x01q",
+                properties: &[0, 0],
+                persistent: true,
+                priority: 0,
+                expires_at: None,
+                body: Body::Shared(body),
+            };
+            broker.publish(queue, &record, None);
+        }
+    });
+    let mut group = seal_spliced(&bench);
+    assert_eq!(join(&mut group), 1);
+    bench.write(group);
+    assert_eq!(bench.crash().ready(), (2, 2));
 }
