@@ -258,8 +258,9 @@ impl NodeState {
         /// The divisor of the budget's total that gives the memory for small incomplete messages.
         const UPLOAD_SLOTS_SHARE: usize = 4;
         self.environment.memory.set_limits(limits);
-        let slots = MemoryLimits::new(limits.total / UPLOAD_SLOTS_SHARE, 0);
-        self.upload_slots.set_limits(slots);
+        let slot_bytes = limits.total / UPLOAD_SLOTS_SHARE;
+        // The overdraft gives the room in which other vhosts pass the one that holds the slots.
+        self.upload_slots.set_limits(MemoryLimits::new(slot_bytes, slot_bytes));
     }
 
     /// Returns where the drivers of sessions may keep output that clients do not read.

@@ -1,6 +1,7 @@
 //! A connection's part of the node's memory budget: its incomplete messages and its unread output.
 //! Hot path; a connection with little of both holds nothing.
 
+mod progress;
 mod slot;
 #[cfg(test)]
 mod tests;
@@ -124,7 +125,7 @@ impl ConnectionMemory {
         }
         let received = input.buffered + unparsed;
         if Slot::is_needed(received) {
-            let new = || Box::new(Slot::new(budgets.slots, now));
+            let new = || Box::new(Slot::new(budgets.slots));
             self.slot.get_or_insert_with(new).note_size(received, now);
         } else {
             self.slot = None;
@@ -133,9 +134,9 @@ impl ConnectionMemory {
 
     /// Records that a message was completed.
     #[inline]
-    pub(super) fn note_completed(&mut self, now: Timestamp) {
+    pub(super) fn note_completed(&mut self) {
         if let Some(slot) = &mut self.slot {
-            slot.note_completed(now);
+            slot.note_completed();
         }
     }
 

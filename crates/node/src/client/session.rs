@@ -149,7 +149,7 @@ impl<P: Protocol> ClientSession<P> {
             }
         }
         if self.published() > published {
-            self.memory.note_completed(now);
+            self.memory.note_completed();
         } else if used > 0 && self.connection.incomplete_input().largest == 0 {
             self.gate.note_other_input();
         }

@@ -8,38 +8,21 @@ use std::sync::Arc;
 
 use leveret_engine::Timestamp;
 use leveret_frontend::memory::{
-    Admission, MemoryBudget, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX,
+    Admission, Holder, MemoryBudget, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX,
 };
 
+use super::progress::Progress;
 use super::{MemoryError, Reader};
 
 /// The incomplete input from which a connection needs a slot, in bytes.
 pub(super) const FREE_BYTES: usize = 2 * 1024;
 
-/// How long a message may take, including its wait for a slot, in milliseconds. The socket's
-/// buffers take all of it meanwhile.
-const PROMPT_MS: u64 = 2000;
-
-/// How long a later one may be silent while others wait for a slot, in milliseconds.
-const SILENT_MS_MAX: u64 = 100;
-
-/// How long any message may hold a slot while others wait for one, in milliseconds.
-const HELD_MS_MAX: u64 = 5000;
-
-/// How often a silent holder looks whether others wait, in milliseconds.
-const CHECK_MS: u64 = 1000;
-
 /// The slot that a connection holds or waits for.
 pub(super) struct Slot {
     reservation: Reservation,
-    /// The bytes that have arrived.
-    received: usize,
-    /// When the message began.
-    began_at: Timestamp,
-    /// Since when the broker waits for the message without a pause of its own, if it does.
-    awaits_since: Option<Timestamp>,
-    last_input_at: Timestamp,
-    next_check: Option<Timestamp>,
+    progress: Progress,
+    /// Whether it counts for its vhost, so that other vhosts can pass.
+    is_assigned: bool,
 }
 
 impl Slot {
@@ -49,25 +32,17 @@ impl Slot {
         (FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&received)
     }
 
-    pub(super) fn new(slots: &Arc<MemoryBudget>, now: Timestamp) -> Self {
+    pub(super) fn new(slots: &Arc<MemoryBudget>) -> Self {
         Self {
             reservation: slots.reservation(MemoryUse::Uploads, None),
-            received: 0,
-            began_at: now,
-            awaits_since: None,
-            last_input_at: now,
-            next_check: None,
+            progress: Progress::default(),
+            is_assigned: false,
         }
     }
 
     /// Records the size after input.
     pub(super) fn note_size(&mut self, received: usize, now: Timestamp) {
-        if received < self.received {
-            self.note_completed(now);
-        } else if received > self.received {
-            self.last_input_at = now;
-        }
-        self.received = received;
+        self.progress.note_size(received, now);
         if received >= 2 * FREE_BYTES {
             // It was read while slots were free, or under a reservation for a large message.
             self.reservation.cover(UNCOUNTED_BYTES_MAX);
@@ -75,9 +50,8 @@ impl Slot {
     }
 
     /// Records that the incomplete input belongs to a new message.
-    pub(super) fn note_completed(&mut self, now: Timestamp) {
-        self.began_at = now;
-        self.awaits_since = None;
+    pub(super) fn note_completed(&mut self) {
+        self.progress = Progress::default();
     }
 
     pub(super) fn is_held(&self) -> bool {
@@ -90,36 +64,30 @@ impl Slot {
 
     /// Returns when a silent client must be looked at again.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.next_check
+        self.progress.deadline()
     }
 
-    /// Takes the slot before the next read, and checks that its holder keeps nobody waiting.
+    /// Takes the slot before the next read, and checks that a stalled holder keeps nobody waiting.
     pub(super) fn reserve(
         &mut self,
         slots: &MemoryBudget,
         reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
-        if !reader.wants_read && self.is_waiting() {
-            self.reservation.shrink_to(self.reservation.bytes());
-        }
-        let may_read = reader.wants_read
-            && self.reservation.grow_to(UNCOUNTED_BYTES_MAX, reader.waker) == Admission::Granted;
-        if !may_read {
-            self.awaits_since = None;
-            self.next_check = None;
+        self.progress.end_wait(reader.now);
+        if !reader.wants_read {
+            if self.is_waiting() {
+                self.reservation.shrink_to(self.reservation.bytes());
+            }
             return Ok(());
         }
-        let now = reader.now;
-        let awaits_since = *self.awaits_since.get_or_insert(now);
-        let silent_from = awaits_since.max(self.last_input_at).plus(SILENT_MS_MAX);
-        let stalled_from =
-            silent_from.max(self.began_at.plus(PROMPT_MS)).min(awaits_since.plus(HELD_MS_MAX));
-        if now < stalled_from {
-            self.next_check = Some(stalled_from);
-        } else if slots.has_waiters() {
+        if self.progress.is_stalled() && slots.has_waiters() {
             return Err(MemoryError::UploadStalled);
-        } else {
-            self.next_check = Some(now.plus(CHECK_MS));
+        }
+        if !std::mem::replace(&mut self.is_assigned, true) {
+            self.reservation.assign(Holder::Vhost(reader.vhost));
+        }
+        if self.reservation.grow_to(UNCOUNTED_BYTES_MAX, reader.waker) == Admission::Granted {
+            self.progress.begin_wait(reader.now);
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ struct Client {
     budget: Arc<MemoryBudget>,
     slots: Arc<MemoryBudget>,
     memory: ConnectionMemory,
+    vhost: &'static str,
 }
 
 impl Client {
@@ -21,7 +22,7 @@ impl Client {
 
     fn with_slots(budget: &Arc<MemoryBudget>, slots: &Arc<MemoryBudget>) -> Self {
         let memory = ConnectionMemory::default();
-        Self { budget: Arc::clone(budget), slots: Arc::clone(slots), memory }
+        Self { budget: Arc::clone(budget), slots: Arc::clone(slots), memory, vhost: "/" }
     }
 
     fn read_limit(&self) -> usize {
@@ -34,7 +35,7 @@ impl Client {
         let budgets = Budgets { memory: &self.budget, slots: &self.slots };
         self.memory.note_input(budgets, ConnectionId(1), input, 0, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
-        let reader = Reader { wants_read: true, has_alarm: false, vhost: "/", waker, now };
+        let reader = Reader { wants_read: true, has_alarm: false, vhost: self.vhost, waker, now };
         self.memory.reserve(budgets, reader).map(|()| !self.memory.is_waiting())
     }
 }
@@ -232,19 +233,34 @@ fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
         assert_eq!(third.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
         assert_eq!(holder.memory.next_deadline(), Some(Timestamp(61_000)));
         assert_eq!(holder.upload(30_000, size, 61_000), Err(MemoryError::UploadStalled));
-        // Its message has been on its way for a second.
+        // The wait for the slot is not its silence.
         assert_eq!(second.upload(30_000, 31_000, 61_000), Ok(true));
-        assert_eq!(second.upload(30_000, 31_000, 61_999), Ok(true));
-        assert_eq!(second.upload(30_000, 31_000, 62_000), Err(MemoryError::UploadStalled));
-        assert_eq!(third.upload(30_000, 31_000, 62_000), Ok(true));
+        assert_eq!(second.upload(30_000, 31_000, 62_999), Ok(true));
+        assert_eq!(second.upload(30_000, 31_000, 63_000), Err(MemoryError::UploadStalled));
+        assert_eq!(third.upload(30_000, 31_000, 63_000), Ok(true));
     }
 }
 
 #[test]
-fn trickling_holder_of_a_slot_is_closed_after_five_seconds() {
-    let [mut holder, mut waiting] = clients_of_one_slot();
-    assert_eq!(holder.upload(10_000, 31_000, 0), Ok(true));
-    assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
-    let closed_at = (1..200).find(|n| holder.upload(10_000 + n, 31_000, *n as u64 * 50).is_err());
-    assert_eq!(closed_at, Some(100));
+fn holder_of_a_slot_is_closed_only_without_progress() {
+    for (bytes_per_second, closed_at) in [(20, Some(5)), (100, None)] {
+        let [mut holder, mut waiting] = clients_of_one_slot();
+        assert_eq!(holder.upload(10_000, 31_000, 0), Ok(true));
+        assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
+        let mut upload =
+            |n: usize| holder.upload(10_000 + n * bytes_per_second, 31_000, n as u64 * 1000);
+        assert_eq!((1..200).find(|n| upload(*n).is_err()), closed_at);
+    }
+}
+
+#[test]
+fn another_vhost_passes_the_one_that_holds_all_slots() {
+    let budget = budget();
+    let slots = Arc::new(MemoryBudget::default());
+    slots.set_limits(MemoryLimits::new(MIB, MIB));
+    let mut slow = [(); 100].map(|()| Client::with_slots(&budget, &slots));
+    let may_read = slow.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
+    assert_eq!(may_read[33..], [Ok(false); 67]);
+    let mut other = Client { vhost: "other", ..Client::with_slots(&budget, &slots) };
+    assert_eq!(other.upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
 }

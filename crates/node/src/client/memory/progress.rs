@@ -1,0 +1,80 @@
+//! Tells a slow upload from one that makes no progress. Only the time counts in which the broker
+//! waits for the client.
+
+use leveret_engine::Timestamp;
+
+/// How long an upload may be silent while it keeps others waiting, in milliseconds.
+const SILENT_MS_MAX: u64 = 2000;
+
+/// How long it may go without progress, in milliseconds.
+const STALLED_MS: u64 = 5000;
+
+/// The input that counts as progress, in bytes. At a lower rate a megabyte takes over five hours.
+const PROGRESS_BYTES_MIN: usize = 256;
+
+/// How often a silent client is looked at, in milliseconds.
+const CHECK_MS: u64 = 1000;
+
+/// The progress of a connection's incomplete messages.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The bytes that have arrived.
+    received: usize,
+    /// The same at the last progress.
+    received_before: usize,
+    /// The time for which the broker has waited for the client, in milliseconds.
+    awaited_ms: u64,
+    /// The part of that time since the last input.
+    silent_ms: u64,
+    /// The part of that time since the last progress.
+    stalled_ms: u64,
+    /// Since when it waits for the client, if it does.
+    awaits_since: Option<Timestamp>,
+}
+
+impl Progress {
+    pub(super) fn received(&self) -> usize {
+        self.received
+    }
+
+    pub(super) fn awaited_ms(&self) -> u64 {
+        self.awaited_ms
+    }
+
+    pub(super) fn silent_ms(&self) -> u64 {
+        self.silent_ms
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.silent_ms >= SILENT_MS_MAX || self.stalled_ms >= STALLED_MS
+    }
+
+    /// Returns when the client must be looked at again, although it sends nothing.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.awaits_since.map(|since| since.plus(CHECK_MS))
+    }
+
+    /// Records the size after input.
+    pub(super) fn note_size(&mut self, received: usize, now: Timestamp) {
+        if received != self.received {
+            self.end_wait(now);
+            self.silent_ms = 0;
+        }
+        if received.abs_diff(self.received_before) >= PROGRESS_BYTES_MIN {
+            self.received_before = received;
+            self.stalled_ms = 0;
+        }
+        self.received = received;
+    }
+
+    pub(super) fn begin_wait(&mut self, now: Timestamp) {
+        self.awaits_since = Some(now);
+    }
+
+    pub(super) fn end_wait(&mut self, now: Timestamp) {
+        let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
+        self.awaited_ms += waited_ms;
+        self.silent_ms += waited_ms;
+        self.stalled_ms += waited_ms;
+    }
+}
