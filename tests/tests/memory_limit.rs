@@ -314,6 +314,13 @@ fn many_publishers_of_small_messages_to_a_wide_fan_out_are_slowed_down() {
 }
 
 #[test]
+fn many_publishers_to_many_replicated_queues_are_slowed_down() {
+    let queue = Queue { kind: QueueType::Quorum, consumer: Consumer::Absent };
+    let group = Group::new(Protocol::Amqp091, 120, 30 * KIB);
+    run(3, SMALL_LIMIT, &[Group { n_rounds: 1, queues: vec![queue; 80], ..group }]);
+}
+
+#[test]
 fn stream_publishers_of_large_batches_are_slowed_down() {
     publish_batches(1);
 }

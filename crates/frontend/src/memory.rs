@@ -47,6 +47,8 @@ pub enum MemoryUse {
     Output,
     /// Small messages that wait for a disk that is behind, or for another node.
     Unstored,
+    /// Large entries of replication logs.
+    Logs,
 }
 
 /// Returns the bytes of a block besides the bodies that [`MemoryBudget::track`] counts.
@@ -114,7 +116,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 5],
+    by_use: [AtomicUsize; 6],
     limit: AtomicUsize,
     overdraft: AtomicUsize,
     huge: AtomicUsize,
@@ -336,6 +338,12 @@ impl Charge {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns all bytes of its holder.
+    #[must_use]
+    pub fn holder_bytes(&self) -> usize {
+        self.account.as_ref().map_or(0, Account::bytes)
     }
 
     /// Returns a further charge with the same use and holder. It takes no lock.

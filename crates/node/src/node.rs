@@ -606,7 +606,7 @@ impl Node {
 
     #[doc(hidden)]
     pub fn resources(&self) -> Resources<'_> {
-        Resources { state: &self.state }
+        Resources { state: &self.state, origin: &self.origin }
     }
 
     /// Takes the frames to send, in order per peer, and leaves those of peers without room as
@@ -622,7 +622,7 @@ impl Node {
 
     /// Resumes the senders that wait for room on a peer connection, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
-        self.origin.resume_windows(now);
+        self.origin.publishes().resume_with_credit(now);
         while let Some(sender) = self.state.peers().send_queues().next_sender() {
             let turn = &mut Turn::new(now);
             match sender {

@@ -28,6 +28,7 @@ use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::replication;
 use leveret_cluster::replication::{Backlog, PeerPace, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
+use leveret_frontend::memory::MemoryUse;
 use parking_lot::Mutex;
 
 use self::assignment::AssignmentApplier;
@@ -139,7 +140,12 @@ impl ReplicaManager {
                 && self.suspended.admits(&cell, from, &message, now)
                 && self.room.admits(&cell, &message, &mut turn)
             {
+                let is_paced = self.paces_catch_up(&message);
                 self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
+                    if is_paced && replica.log().durable() < replica.log().end().index {
+                        // The entries stay with the leader, which sends them again.
+                        return;
+                    }
                     replica.measure_delay(&message, now, &mut backlog);
                     replica.receive(message, now, fx);
                     replica.report_pace(from, &mut pace, now, fx);
@@ -149,6 +155,20 @@ impl ReplicaManager {
         self.peers.note_backlog(from, &backlog);
         self.paces.update(from, pace, &self.peers, now);
         self.state.finish(&mut turn);
+    }
+
+    /// Returns whether entries must wait until the earlier ones are fsynced. No credit bounds
+    /// them for a replica that is out of sync, whose disk may have stalled.
+    fn paces_catch_up(&self, message: &ReplicaMessage) -> bool {
+        let ReplicaMessage::Append(append) = message else { return false };
+        let memory = self.state.memory();
+        memory.is_exhausted()
+            && memory.exceeds_share(MemoryUse::Logs, 2)
+            && self
+                .peers
+                .metadata()
+                .queue(append.queue)
+                .is_some_and(|it| !it.is_in_sync(self.peers.me()))
     }
 
     /// Notifies the replicas of a new connection to `node`; frames on the old one may be lost.

@@ -161,6 +161,7 @@ impl Router {
         let targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
         if targets.cells.iter().any(|cell| self.is_backlog_full(cell)) {
             turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
+            self.state.memory_credit().throttle_peers();
         }
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
         self.send_to(&targets, message, turn);

@@ -14,11 +14,10 @@ mod lease;
 mod letter_room;
 mod letters;
 mod mailbox;
-mod memory_grants;
+mod memory_credit;
 mod outbox;
 mod peers;
 mod presence;
-mod publish_window;
 mod queue_watchers;
 mod queues;
 mod ranges;
@@ -41,7 +40,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use self::huge_turns::HugeTurns;
-use self::memory_grants::MemoryGrants;
+use self::memory_credit::MemoryCredit;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
@@ -91,10 +90,10 @@ pub(crate) use self::journal::{
 pub(crate) use self::letter_room::LetterRoom;
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry, Source};
+pub(crate) use self::memory_credit::{ProducerKey, Resumed, UnsentBlock};
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
-pub(crate) use self::publish_window::{InFlight, PublishWindow};
 pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, Usage, add_delivered, declare_counts, is_state_stream,
 };
@@ -138,7 +137,7 @@ pub(crate) struct NodeState {
     queues: QueueTable,
     exchanges: ExchangeTable,
     environment: Environment,
-    memory_grants: MemoryGrants,
+    memory_credit: MemoryCredit,
     huge_turns: HugeTurns,
     upload_slots: Arc<MemoryBudget>,
     shortage: Shortage,
@@ -186,6 +185,9 @@ impl NodeState {
         let environment = Environment::new(peers.client_level(), process, Arc::clone(&objects));
         environment.set_settings(connection);
         peers.send_queues().set_memory(&environment.memory);
+        let peers = Arc::new(peers);
+        let journal = Arc::default();
+        let memory_credit = MemoryCredit::new(&peers, &environment.memory, &journal);
         Arc::new(Self {
             name,
             blocking_runner: OnceLock::new(),
@@ -194,16 +196,16 @@ impl NodeState {
             route_versions: Arc::clone(topology.route_versions()),
             n_queue_changes: AtomicU64::new(0),
             topology: RwLock::new(topology),
-            peers: Arc::new(peers),
+            peers,
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
             environment,
-            memory_grants: MemoryGrants::default(),
+            memory_credit,
             huge_turns: HugeTurns::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
             objects,
-            journal: Arc::default(),
+            journal,
             letters: LetterTracker::default(),
             letter_throttle: LetterThrottle::default(),
             outboxes: Outboxes::default(),
@@ -284,9 +286,9 @@ impl NodeState {
         &self.objects
     }
 
-    /// Returns the peers that wait for room in that budget.
-    pub(crate) fn memory_grants(&self) -> &MemoryGrants {
-        &self.memory_grants
+    /// Returns the flow control for publishes between the members.
+    pub(crate) fn memory_credit(&self) -> &MemoryCredit {
+        &self.memory_credit
     }
 
     pub(crate) fn huge_turns(&self) -> &HugeTurns {

@@ -64,7 +64,7 @@ const SHUTDOWN_TEXT: &str = "broker forced connection closure with reason 'shutd
 /// Container runtimes kill the process after ten seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a shutdown waits for dead letters: in all, between two looks, and without progress.
+/// How long a shutdown waits for messages: in all, between two looks, and without progress.
 const LETTER_TIMEOUT: Duration = Duration::from_secs(30);
 const LETTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LETTER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -182,7 +182,7 @@ impl Server {
         };
         let (closed, ()) = tokio::join!(closed, handed_over);
         let left = if closed.is_ok() { 0 } else { self.node.connection_count() };
-        send_volatile_letters(&self.node).await;
+        send_volatile_messages(&self.node).await;
         self.background.shutdown().await;
         if self.is_yielding.load(Ordering::Acquire) {
             crate::cluster::growth::finish_yielding(&self.node, self.data_dir.path());
@@ -207,19 +207,32 @@ impl Server {
     }
 }
 
-/// Waits for the dead letters that would be lost with their queues, for as long as any leave.
-async fn send_volatile_letters(node: &Node) {
-    let mut count = node.resources().n_volatile_letters();
+/// Waits for the publishes and dead letters that would be lost with this process.
+async fn send_volatile_messages(node: &Node) {
+    let n_unsent = || node.resources().n_unsent_publishes();
+    if wait_while_falling(n_unsent).await > 0 {
+        node.resources().send_without_credit();
+    }
+    let count = wait_while_falling(n_unsent).await;
+    if count > 0 {
+        tracing::warn!(count, "dropping unconfirmed publishes that have not reached their queues");
+    }
+    let count = wait_while_falling(|| node.resources().n_volatile_letters()).await;
+    if count > 0 {
+        tracing::warn!(count, "dropping the dead letters of non-durable or deleted queues");
+    }
+}
+
+/// Waits for as long as any messages leave, and returns how many are left.
+async fn wait_while_falling(n_left: impl Fn() -> u64) -> u64 {
+    let mut count = n_left();
     let mut waited = Duration::ZERO;
     let mut stalled = Duration::ZERO;
-    while count > 0 {
-        if stalled >= LETTER_STALL_TIMEOUT || waited >= LETTER_TIMEOUT {
-            tracing::warn!(count, "dropping the dead letters of non-durable or deleted queues");
-            return;
-        }
+    while count > 0 && stalled < LETTER_STALL_TIMEOUT && waited < LETTER_TIMEOUT {
         tokio::time::sleep(LETTER_POLL_INTERVAL).await;
-        let n_before = std::mem::replace(&mut count, node.resources().n_volatile_letters());
+        let n_before = std::mem::replace(&mut count, n_left());
         waited += LETTER_POLL_INTERVAL;
         stalled = if count == n_before { stalled + LETTER_POLL_INTERVAL } else { Duration::ZERO };
     }
+    count
 }

@@ -71,10 +71,10 @@ pub enum ProxyCall {
         /// The consumers for which they stop.
         hold: DeliveryHold,
     },
-    /// Asks for [`Self::GrantMemory`], from feature level 3 on. The sender forwards no large
-    /// publishes until then, or until a new connection from the receiver.
+    /// Asks for [`Self::GrantMemory`], from feature level 3 on. Once its credit is used up, the
+    /// sender holds bulk publishes until then, or until a connection with the receiver changes.
     RequestMemory,
-    /// Reports that the sender's memory budget has room for further large publishes.
+    /// Reports that the sender's memory budget has room for further publishes.
     GrantMemory,
     /// The first attempt of a purge, from feature level 4 on. If it is late, the leader responds
     /// with [`ProxyNotice::AskAgain`] instead, because its client may have left meanwhile.

@@ -1,6 +1,7 @@
-//! Makes the connections that publish most wait while the node has no room for small messages,
+//! Makes publishers wait, the heaviest first, while the node has no room for small messages,
 //! either in its queues or on their way to the disk and to other nodes. Hot path.
 
+use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::MemoryUse;
 
 use crate::state::{ConnectionHandle, NodeState};
@@ -13,6 +14,10 @@ const ARRIVING_BYTES_MAX: usize = 64 * 1024;
 
 /// The divisor of the memory budget that gives the room for messages that are not stored yet.
 const UNSTORED_SHARE: usize = 4;
+
+/// The divisor that gives the bytes up to which a vhost goes on while such messages fill the
+/// budget.
+const LIGHT_VHOST_SHARE: usize = 32;
 
 /// A connection's use of its allowance.
 #[derive(Default)]
@@ -36,21 +41,34 @@ impl PublishGate {
         self.published = 0;
     }
 
-    /// Returns whether the connection must wait before its next turn. `arriving` gives the size of
-    /// its largest incomplete message or batch.
+    /// Returns whether the connection must wait before its next turn.
     #[inline]
     pub(super) fn is_closed(
         &self,
-        arriving: impl Fn() -> usize,
+        connection: &impl Protocol,
         handle: &ConnectionHandle,
         state: &NodeState,
     ) -> bool {
         let pressure = state.journal().pressure();
+        let arriving = || connection.incomplete_input().largest;
         let is_heavy = || self.published >= ALLOWANCE_BYTES || arriving() >= ARRIVING_BYTES_MAX;
         if pressure.is_overrun() && (is_heavy() || pressure.stops_all()) {
             return true;
         }
-        handle.unconfirmed.bytes() >= ALLOWANCE_BYTES
-            && state.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE)
+        let memory = state.memory();
+        if !memory.exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE) {
+            return false;
+        }
+        if handle.unconfirmed.bytes() >= ALLOWANCE_BYTES {
+            return true;
+        }
+        // With a wide fan-out, the first publishes of many connections fill the whole budget. So
+        // can an unavailable queue, for a minute. Consumers therefore go on, and a new connection,
+        // which may be one, stops last.
+        let messages = connection.counters().messages;
+        let n_budgets = if messages.publish > 0 || arriving() > 0 { 1 } else { 2 };
+        memory.used_for(MemoryUse::Unstored) > n_budgets * memory.limits().total
+            && messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack == 0
+            && handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
     }
 }

@@ -327,8 +327,7 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn is_gate_closed(&self) -> bool {
-        let arriving = || self.connection.incomplete_input().largest;
-        self.gate.is_closed(arriving, &self.handle, &self.services.state)
+        self.gate.is_closed(&self.connection, &self.handle, &self.services.state)
     }
 
     /// Pauses the input if the node has no room for the publishes of another turn.

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
-use leveret_frontend::memory::MemoryUse;
+use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::objects::SCHEDULED_BYTES;
 use parking_lot::Mutex;
 
 use super::pending::PendingCheckpoints;
 use super::window::Window;
-use crate::state::{NodeState, PressureReading, QueueCell, Usage, count_visits};
+use crate::state::{Leads, NodeState, PressureReading, QueueCell, Usage, count_visits};
 
 /// The number of memory checks between sweeps of obsolete chunks, at most 5 s. Sweeps are batched
 /// because each costs a checkpoint.
 const SWEEP_EVERY_CHECKS: usize = 50;
+
+/// The number of memory checks between visits of all logs while they hold too much, at most 1 s.
+const TRIM_EVERY_CHECKS: usize = 10;
 
 /// The memory checks for which publishers wait while paging waits for followers, at least 2 s. A
 /// queue without a majority must not hold them up for good.
@@ -30,6 +33,9 @@ const SHARED_BODY_MIN: usize = 64 * 1024;
 /// budget and paging frees nothing. Only consumers can free that memory then.
 const READ_ALLOWANCE_MIN: usize = 256 * 1024;
 
+/// The divisor of the memory budget that gives what the queues may keep while it is exhausted.
+const RESTING_SHARE: usize = 4;
+
 /// Holds the memory of all queues to a limit.
 pub(crate) struct QueueMemory {
     state: Arc<NodeState>,
@@ -41,8 +47,10 @@ pub(crate) struct QueueMemory {
     freed: AtomicUsize,
     /// Memory checks since the last one that requested a sweep.
     n_checks: AtomicUsize,
-    /// Memory checks that found a member's budget exhausted.
+    /// Memory checks that found a member's budget exhausted, and its logs larger than the window.
     n_short_checks: AtomicUsize,
+    /// The size of the logs of unavailable queues, which neither grow nor shrink.
+    pinned_log_bytes: AtomicUsize,
     /// Memory checks since paging last freed anything.
     n_fruitless_checks: AtomicUsize,
     /// Whether the last memory check has found too much, and so has requested paging.
@@ -63,6 +71,7 @@ impl QueueMemory {
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
+            pinned_log_bytes: AtomicUsize::default(),
             n_fruitless_checks: AtomicUsize::default(),
             had_excess: AtomicBool::default(),
         })
@@ -85,7 +94,8 @@ impl QueueMemory {
     /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
     /// the retirement of settled records.
     pub(crate) fn check(&self, limit: usize) {
-        let Usage { memory_bytes: used, n_obsolete_chunks: garbage } = self.measure(limit);
+        let Usage { memory_bytes: used, large_bytes, n_obsolete_chunks: garbage } =
+            self.measure(limit);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
             self.n_checks.store(0, Ordering::Relaxed);
             self.state.journal().request_sweep();
@@ -113,26 +123,38 @@ impl QueueMemory {
         self.state.shortage().note_check(used > short_from);
         let room = limits.total.saturating_sub(used);
         journal.loads().set_allowance(room.max(freed / 2).max(READ_ALLOWANCE_MIN));
+        // Neither uploads nor the next huge message must wait for memory that idle queues hold.
+        let is_awaited = budget.is_exhausted() || budget.has_huge();
+        let target = if is_awaited { limit.min(limits.total / RESTING_SHARE) } else { limit };
+        // If paging frees nothing, waiting cannot help, and the alarm is the bound.
+        let was_tried = self.had_excess.swap(used > target, Ordering::Relaxed);
+        let pageable = if is_paging || !was_tried { used } else { 0 };
         // Large messages have waited for their room, but the copies of small ones have not.
         let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
-        // If paging frees nothing, waiting cannot help, and the alarm is the bound.
-        let was_tried = self.had_excess.swap(excess > 0, Ordering::Relaxed);
-        let pageable = if is_paging || !was_tried { used } else { 0 };
         let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
         let room = left(limits.total + limits.largest_without_turn(), pageable)
             .min(left(short_from, pageable.saturating_sub(large)));
         journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
-        if room >= 0 {
-            self.state.memory_grants().send_due(self.state.peers());
+        let credit = self.state.memory_credit();
+        if room >= 0 && !budget.is_exhausted() {
+            credit.grant_all();
+        } else if room >= 0 && self.is_at_rest(large_bytes.min(pageable)) {
+            credit.grant_at_rest();
         }
-        // Neither uploads nor the next huge message must wait for memory that idle queues hold.
-        let is_awaited = budget.is_exhausted() || budget.has_huge();
-        let limit = if is_awaited { limit.min(limits.total / 4) } else { limit };
-        let excess = used.saturating_sub(limit);
-        if excess > 0 {
+        credit.wake();
+        if used > target {
             // Free a little extra, so that the next message does not trigger paging again.
-            journal.request_paging(excess + limit / 8);
+            journal.request_paging(used - target + target / 8);
         }
+    }
+
+    /// Returns whether checkpoints and paging have caught up, with `queued` bytes of large bodies
+    /// left. What else fills the budget may itself be waiting for a grant.
+    fn is_at_rest(&self, queued: usize) -> bool {
+        let budget = self.state.memory();
+        let resting = self.window.lock().bytes_max() + budget.limits().total / RESTING_SHARE;
+        let pinned = self.pinned_log_bytes.load(Ordering::Relaxed);
+        budget.used_for(MemoryUse::Logs).saturating_sub(pinned) + queued <= resting
     }
 
     /// Returns whether paging has freed memory, or has lately and now waits for a checkpoint's ops
@@ -152,27 +174,32 @@ impl QueueMemory {
 
     /// Starts whatever frees a member's budget without a further publish.
     fn free_replication_memory(&self) {
-        let journal = self.state.journal();
-        let window = self.window.lock();
-        let window_bytes = window.bytes;
-        let is_over_limit = window.is_over_limit();
-        drop(window);
         // Replication logs hold their messages until a group retires the window's oldest records.
-        if is_over_limit {
-            journal.request_checkpoints();
+        if self.window.lock().is_over_limit() {
+            self.state.journal().request_checkpoints();
         }
-        if !journal.is_congested() && window_bytes <= self.state.memory().limits().total as u64 / 2
+        if self.state.memory().used_for(MemoryUse::Logs) > self.window.lock().bytes_max()
+            && self.n_short_checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(TRIM_EVERY_CHECKS)
         {
-            self.state.memory_grants().send_all_if_waiting(self.state.peers());
+            self.trim_logs();
         }
-        if self.n_short_checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(SWEEP_EVERY_CHECKS) {
-            for cell in self.state.queues().all().iter().filter(|cell| cell.replica.is_present()) {
-                let _queue = cell.queue.lock();
-                if let Some(driver) = cell.replica.lock().as_mut() {
-                    driver.repeat_compaction();
+    }
+
+    fn trim_logs(&self) {
+        let peers = self.state.peers();
+        let mut pinned = 0;
+        for cell in self.state.queues().all().iter().filter(|cell| cell.replica.is_present()) {
+            let is_available =
+                peers.has_majority(cell.id) && peers.leader_of(cell.id) != Leads::Nobody;
+            let _queue = cell.queue.lock();
+            if let Some(driver) = cell.replica.lock().as_mut() {
+                driver.drop_retained_entries();
+                if !is_available {
+                    pinned += driver.replica().map_or(0, |replica| replica.log().byte_len());
                 }
             }
         }
+        self.pinned_log_bytes.store(pinned, Ordering::Relaxed);
     }
 
     /// Measures the queues that have changed, or all of them if `limit` has, and returns the total.
@@ -205,16 +232,25 @@ impl QueueMemory {
             } else {
                 queue.log().reference_memory()
             };
-            for body in queue.log().shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
-                has_shared = true;
-                memory_bytes -= if bodies.insert(body.as_ptr()) { 0 } else { body.len() };
+            let mut large_bytes = 0;
+            for body in queue.log().shared_bodies() {
+                has_shared |= body.len() >= SHARED_BODY_MIN;
+                if body.len() >= SHARED_BODY_MIN && !bodies.insert(body.as_ptr()) {
+                    memory_bytes -= body.len();
+                } else if body.len() > UNCOUNTED_BYTES_MAX {
+                    large_bytes += body.len();
+                }
             }
             cell.is_measured.store(true, Ordering::Relaxed);
             if has_shared {
                 // Its share depends on the other queues.
                 queues.usage().note_changed(&cell);
             }
-            let usage = Usage { memory_bytes, n_obsolete_chunks: queue.log().n_obsolete_chunks() };
+            let usage = Usage {
+                memory_bytes,
+                large_bytes,
+                n_obsolete_chunks: queue.log().n_obsolete_chunks(),
+            };
             let vhost = Arc::clone(queue.vhost());
             let n_scheduled = queue.log().n_scheduled() as usize;
             let is_stream = queue.is_stream();

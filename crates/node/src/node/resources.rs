@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use leveret_engine::Timestamp;
 use tracing::{info, warn};
 
+use crate::proxy::OriginProxy;
 use crate::state::NodeState;
 
 /// The divisor of a limit below which the estimate for the objects cannot be why it is reached.
@@ -14,6 +15,7 @@ const CAUSE_SHARE: u64 = 32;
 #[derive(Clone, Copy)]
 pub struct Resources<'a> {
     pub(super) state: &'a NodeState,
+    pub(super) origin: &'a OriginProxy,
 }
 
 impl<'a> Resources<'a> {
@@ -58,6 +60,17 @@ impl<'a> Resources<'a> {
         let (queues, deleted) = self.state.queues().all_and_deleted();
         let transient = queues.iter().filter(|cell| !cell.is_stored() || cell.id.is_transient());
         transient.chain(deleted.closing.values()).map(|cell| cell.queue.lock().counts().dead).sum()
+    }
+
+    /// Returns the number of publishes that wait to be sent to an available queue.
+    #[must_use]
+    pub fn n_unsent_publishes(self) -> u64 {
+        self.origin.publishes().n_unsent()
+    }
+
+    /// Sends those publishes although a replica lacks room, because a shutdown would lose them.
+    pub fn send_without_credit(self) {
+        self.state.memory_credit().lift_limit();
     }
 
     /// Sets [`Self::spool_directory`]. Only the first call has an effect.

@@ -144,6 +144,7 @@ impl ConfirmRelay {
             }
             (ended, n_dropped, refused)
         };
+        self.state.memory_credit().wake();
         let is_dead_lettered = || {
             self.state.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused())
         };

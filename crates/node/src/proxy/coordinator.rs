@@ -141,6 +141,7 @@ impl ProxyCoordinator {
             self.leader.roll_call().suspend_node(node, &mut turn);
         }
         self.acks.reset_peer(node);
+        self.state.memory_credit().note_grant(node);
         self.origin.replies().fail_checks(node);
         sync_topology();
         let earlier = |producer: ProducerId| {
@@ -173,7 +174,7 @@ impl ProxyCoordinator {
     pub(crate) fn inbound_connected(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
         // A grant or the end of a turn may have been lost with the last connection.
-        self.peers.send_queues().grant_memory(node);
+        self.state.memory_credit().note_grant(node);
         self.state.huge_turns().note_claim(node, None);
         self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
@@ -189,6 +190,7 @@ impl ProxyCoordinator {
         self.peers.send_queues().hold_deliveries(node, DeliveryHold::Off);
         self.state.huge_turns().note_claim(node, None);
         self.peers.forget_inbound(node);
+        self.state.memory_credit().note_grant(node);
         self.origin.replies().fail_checks(node);
         self.acks.forget_peer(node);
         self.detach_consumers_from(node);
@@ -215,6 +217,7 @@ impl ProxyCoordinator {
     /// local consumers that it served.
     pub(crate) fn outbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_outbound(node);
+        self.state.memory_credit().note_grant(node);
         self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);

@@ -221,12 +221,8 @@ impl LeaderProxy {
             ProxyCall::HoldDeliveries { hold } => {
                 self.peers.send_queues().hold_deliveries(from, hold);
             }
-            ProxyCall::RequestMemory => {
-                let grants = self.state.memory_grants();
-                grants.request(from, self.state.memory());
-                grants.send_due(&self.peers);
-            }
-            ProxyCall::GrantMemory => self.peers.send_queues().grant_memory(from),
+            ProxyCall::RequestMemory => self.state.memory_credit().note_request(from),
+            ProxyCall::GrantMemory => self.state.memory_credit().note_grant(from),
             ProxyCall::ClaimHugeTurn { number } => self.state.huge_turns().note_claim(from, number),
             ProxyCall::CheckProducer { queue, producer } => {
                 if !self.proxies.has_producer(queue, producer) && !self.state.is_deleted(queue) {

@@ -11,7 +11,6 @@ mod publishing;
 mod replies;
 mod requests;
 mod settling;
-mod window;
 
 use std::sync::Arc;
 
@@ -160,13 +159,6 @@ impl OriginProxy {
         &self.failover
     }
 
-    /// Resumes the publishes whose window has got room other than by a remote leader's confirm.
-    pub(crate) fn resume_windows(&self, now: Timestamp) {
-        let mut turn = Turn::new(now);
-        self.publishes.resume_windows(&mut turn);
-        self.state.finish(&mut turn);
-    }
-
     /// Handles an event from a queue's leader.
     pub(crate) fn handle_event(&self, from: NodeId, event: ProxyEvent, now: Timestamp) {
         let mut turn = Turn::new(now);
@@ -175,7 +167,6 @@ impl OriginProxy {
                 let outcome =
                     if taken { ConfirmOutcome::Accepted } else { ConfirmOutcome::Rejected };
                 self.confirms.receive_confirm(queue, producer, (first, n), outcome, &mut turn);
-                self.publishes.resume_windows(&mut turn);
             }
             ProxyEvent::Missing { queue, session: producer } => {
                 if self.proxies.has_producer(queue, producer) {

@@ -17,7 +17,7 @@ use leveret_frontend::memory::{
 };
 use smallvec::SmallVec;
 
-use crate::state::{ConnectionHandle, InFlight, PublishWindow, Turn};
+use crate::state::{ConnectionHandle, UnsentBlock};
 
 /// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
@@ -58,25 +58,15 @@ struct PendingBlock {
     bytes: usize,
     published_at: Timestamp,
     _charge: Charge,
-    /// `None` for a small block.
-    window: Option<PublishWindow>,
-    in_flight: Option<InFlight>,
+    /// The bytes for which it still needs credit. A publisher with little unconfirmed needs none.
+    credit_bytes: usize,
+    /// See [`UnsentBlock::is_urgent`].
+    is_urgent: bool,
 }
 
 impl PendingBlock {
     fn end(&self) -> u64 {
         self.first + u64::from(self.block.len())
-    }
-
-    /// Returns the window in which it has yet to find room.
-    fn awaited_window(&self) -> Option<&PublishWindow> {
-        if self.in_flight.is_some() { None } else { self.window.as_ref() }
-    }
-
-    fn enter_window(&mut self) {
-        if let Some(window) = self.awaited_window() {
-            self.in_flight = Some(window.enter(self.bytes));
-        }
     }
 }
 
@@ -116,7 +106,7 @@ impl Producer {
         &mut self,
         incoming: PublishBatch,
         memory: &Arc<MemoryBudget>,
-        turn: &mut Turn<'_>,
+        now: Timestamp,
     ) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
@@ -127,11 +117,8 @@ impl Producer {
         if let Some(handle) = &self.handle {
             handle.unconfirmed.add(bytes);
         }
-        let window = match &self.handle {
-            _ if bytes <= UNCOUNTED_BYTES_MAX => None,
-            Some(handle) => Some(handle.window.get_or_init(PublishWindow::default).clone()),
-            None => Some(turn.own_window.get_or_insert_default().clone()),
-        };
+        let unconfirmed = self.handle.as_ref().map_or(self.bytes, |it| it.unconfirmed.bytes());
+        let needs_credit = unconfirmed > UNCOUNTED_BYTES_MAX;
         let untracked = untracked_bytes(&incoming.block) + PUBLISH_OVERHEAD_BYTES;
         let charge = match &self.handle {
             Some(handle) => handle.charge_unstored(memory, untracked),
@@ -144,11 +131,15 @@ impl Producer {
             block,
             confirms,
             bytes,
-            published_at: turn.now,
+            published_at: now,
             _charge: charge,
-            window,
-            in_flight: None,
+            credit_bytes: if needs_credit { bytes + PUBLISH_OVERHEAD_BYTES } else { 0 },
+            is_urgent: false,
         });
+    }
+
+    pub(super) fn is_of_client(&self) -> bool {
+        self.handle.is_some()
     }
 
     /// Returns the size of the retained blocks, in bytes.
@@ -161,9 +152,7 @@ impl Producer {
     pub(super) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
-            let Some(sent) = self.sent.get_mut(self.n_sent) else { break };
-            sent.enter_window();
-            let sent = &self.sent[self.n_sent];
+            let Some(sent) = self.sent.get(self.n_sent) else { break };
             self.n_sent += 1;
             let mut at = sent.first;
             while at < sent.end() {
@@ -196,15 +185,25 @@ impl Producer {
         self.sent.get(self.n_sent).map_or(0, |unsent| unsent.bytes)
     }
 
-    /// Returns the window in which the next unsent block needs room, if any.
-    pub(super) fn window_of_next(&self) -> Option<&PublishWindow> {
-        self.sent.get(self.n_sent)?.awaited_window()
+    /// Returns the next unsent block, if it needs credit.
+    pub(super) fn next_needing_credit(&self) -> Option<UnsentBlock<'_>> {
+        let next = self.sent.get(self.n_sent).filter(|next| next.credit_bytes > 0)?;
+        Some(UnsentBlock {
+            block: &next.block,
+            bytes: next.credit_bytes,
+            is_urgent: next.is_urgent,
+        })
     }
 
-    /// Lets all retained blocks exceed that window.
-    pub(super) fn exceed_window(&mut self) {
+    /// Records that this block has its credit, also for any resend.
+    pub(super) fn note_credit(&mut self) {
+        self.sent[self.n_sent].credit_bytes = 0;
+    }
+
+    /// Lets all retained blocks go without waiting for credit.
+    pub(super) fn make_urgent(&mut self) {
         for block in &mut self.sent {
-            block.enter_window();
+            block.is_urgent = true;
         }
     }
 
@@ -218,8 +217,6 @@ impl Producer {
         if self.handle.as_ref().is_some_and(|handle| handle.presence.has_left()) {
             self.abandon_sequenced();
         }
-        // A queue without a leader must not hold back the client's copies for other queues.
-        self.sent.iter_mut().take(self.n_sent).for_each(|block| block.in_flight = None);
         self.n_sent = 0;
     }
 
@@ -395,7 +392,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(batch(n, first_tag), &Arc::default(), &mut Turn::new(Timestamp(0)));
+        publisher.push(batch(n, first_tag), &Arc::default(), Timestamp(0));
     }
 
     fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {

@@ -16,7 +16,7 @@ use leveret_engine::{
     Amendment, Confirm, ConnectionId, ConsumerId, ConsumerNotice, Effects, Queue, QueueId, Seq,
     SeqRange, Settle, Timestamp,
 };
-use parking_lot::{Mutex, ReentrantMutex, RwLock};
+use parking_lot::{Condvar, Mutex, ReentrantMutex, RwLock};
 
 use super::annotations::HeldAnnotations;
 use super::numbers::PublishNumbers;
@@ -61,6 +61,8 @@ pub(crate) struct ProxyTable {
 pub(crate) struct QueueProxy {
     pub(crate) id: QueueId,
     pub(super) state: Mutex<ProxyState>,
+    /// Notified whenever [`ProxyState::sending`] has passed on a block.
+    pub(super) sent: Condvar,
     /// Whether the proxy is listed for the next review.
     is_active: AtomicBool,
 }
@@ -111,8 +113,8 @@ pub(super) struct ProxyState {
     pub(super) producers: IdMap<ConnectionId, Producer>,
     /// The connections with unsent publishes, in sending order.
     pub(super) waiting: VecDeque<ConnectionId>,
-    /// Whether a thread is passing publishes to the local queue.
-    pub(super) sending: bool,
+    /// The connection whose publishes a thread is passing to the local queue.
+    pub(super) sending: Option<ConnectionId>,
     /// When work began to wait for [`Service::Full`].
     degraded_since: Option<Timestamp>,
     /// When work began to wait for a reachable leader.
@@ -377,7 +379,7 @@ impl ProxyTable {
             return proxy;
         }
         let (state, is_active) = Default::default();
-        let new = || Arc::new(QueueProxy { id: queue, state, is_active });
+        let new = || Arc::new(QueueProxy { id: queue, state, sent: Condvar::new(), is_active });
         let proxy = Arc::clone(self.by_queue.write().entry(queue).or_insert_with(new));
         self.activate(&proxy);
         proxy

@@ -19,7 +19,6 @@ use parking_lot::{Mutex, RwLock};
 use super::ids::IdMap;
 use super::mailbox::Mailbox;
 use super::presence::Presence;
-use super::publish_window::PublishWindow;
 use super::shards::Shards;
 
 /// The maximum age of a busy connection's details in the management API, in milliseconds.
@@ -45,8 +44,6 @@ pub(crate) struct ConnectionHandle {
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
-    /// The part of that in large blocks which have gone to their leaders.
-    pub(crate) window: OnceLock<PublishWindow>,
     pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
@@ -168,7 +165,6 @@ impl ConnectionHandle {
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
-            window: OnceLock::new(),
             presence: Presence::default(),
             opened_vhost: OnceLock::new(),
             vhost_charge: OnceLock::new(),
@@ -214,8 +210,17 @@ impl ConnectionHandle {
 
     /// Counts publishes that wait for the disk or for another node, in the connection's vhost.
     pub(crate) fn charge_unstored(&self, memory: &Arc<MemoryBudget>, bytes: usize) -> Charge {
-        let empty = || memory.charge_in(self.opened_vhost(), MemoryUse::Unstored, 0);
-        self.vhost_charge.get_or_init(empty).another(bytes)
+        self.vhost_charge(memory).another(bytes)
+    }
+
+    /// Returns the bytes that the connection's vhost has in the budget.
+    pub(crate) fn vhost_bytes(&self, memory: &Arc<MemoryBudget>) -> usize {
+        if self.opened_vhost.get().is_some() { self.vhost_charge(memory).holder_bytes() } else { 0 }
+    }
+
+    fn vhost_charge(&self, memory: &Arc<MemoryBudget>) -> &Charge {
+        self.vhost_charge
+            .get_or_init(|| memory.charge_in(self.opened_vhost(), MemoryUse::Unstored, 0))
     }
 
     /// Records a `basic.get` on a queue that this node leads.

@@ -362,6 +362,8 @@ pub(crate) fn declare_counts(queue: &Queue) -> Counts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) memory_bytes: usize,
+    /// The part of that in bodies which the memory budget counts.
+    pub(crate) large_bytes: usize,
     pub(crate) n_obsolete_chunks: usize,
 }
 
@@ -412,6 +414,7 @@ impl UsageLedger {
                 if is_empty { by_queue.remove(&queue) } else { by_queue.insert(queue, usage) };
             let before = before.unwrap_or_default();
             total.memory_bytes = total.memory_bytes - before.memory_bytes + usage.memory_bytes;
+            total.large_bytes = total.large_bytes - before.large_bytes + usage.large_bytes;
             total.n_obsolete_chunks =
                 total.n_obsolete_chunks - before.n_obsolete_chunks + usage.n_obsolete_chunks;
         }

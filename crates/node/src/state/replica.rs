@@ -339,14 +339,14 @@ impl ReplicaDriver {
     pub(crate) fn compact(&mut self, upto: OpIndex, bytes_max: usize) {
         let base = self.log.compact(upto, bytes_max);
         self.in_flight.release(base);
-        self.in_flight.note_compaction(upto, bytes_max);
+        self.in_flight.note_compaction(upto);
     }
 
-    /// Drops the large entries that the last compaction kept for a snapshot which has ended since.
-    /// An idle queue has no further checkpoint that would.
-    pub(crate) fn repeat_compaction(&mut self) {
-        if let Some((upto, bytes_max)) = self.in_flight.last_compaction() {
-            self.compact(upto, bytes_max);
+    /// Drops the large entries that the last compaction kept for a snapshot. If that is still being
+    /// sent, its follower then needs a further, incremental one.
+    pub(crate) fn drop_retained_entries(&mut self) {
+        if let Some(upto) = self.in_flight.last_compaction() {
+            self.compact(upto, 0);
         }
     }
 

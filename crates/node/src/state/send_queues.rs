@@ -19,7 +19,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
-use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
+use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
@@ -34,10 +34,6 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// The divisor of the memory budget that bounds the budget of one peer connection.
 const LINK_SHARE: usize = 16;
-
-/// The divisor of the memory budget that gives the large publishes which a node forwards to a
-/// leader before it waits for that leader's budget.
-const PUBLISHES_SHARE: usize = 8;
 
 /// A sender that stopped because its peer connection was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -93,10 +89,7 @@ struct SendQueue {
     waiters: VecDeque<Waiter>,
     /// The consumers for which the peer has no room for large messages.
     hold: DeliveryHold,
-    /// The bytes of the large publishes since the peer last granted memory.
-    ungranted_bytes: usize,
-    has_requested_memory: bool,
-    /// The senders that wait for the end of a hold, that grant or huge frames, oldest first.
+    /// The senders that wait for the end of a hold or for huge frames, oldest first.
     held: Vec<Sender>,
     /// The senders in `held`. One that has caught up since can also be in `waiters`.
     held_senders: HashSet<Sender>,
@@ -136,10 +129,6 @@ impl SendQueue {
             return None;
         }
         Some(self.memory.charge(MemoryUse::Messages, bytes))
-    }
-
-    fn awaits_memory(&self) -> bool {
-        self.ungranted_bytes > self.memory.limits().total / PUBLISHES_SHARE
     }
 
     fn hold_sender(&mut self, sender: Sender) {
@@ -303,12 +292,6 @@ impl SendQueues {
     pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return true };
-        if let Sender::Publishes(queue) = sender
-            && peer.awaits_parked(queue, false)
-        {
-            peer.hold_sender(sender);
-            return false;
-        }
         if !peer.is_full() {
             return true;
         }
@@ -339,45 +322,21 @@ impl SendQueues {
         self.admits(to, sender)
     }
 
-    /// Like [`Self::admits`], for a large block of publishes, which it counts. Beyond a share of
-    /// the memory budget, such blocks wait for the peer's grant.
-    pub(crate) fn admits_large_publish(&self, to: NodeId, queue: QueueId, bytes: usize) -> bool {
+    /// Like [`Self::admits`], for a block of publishes.
+    pub(crate) fn admits_publishes(&self, to: NodeId, queue: QueueId, bytes: usize) -> bool {
         let sender = Sender::Publishes(queue);
-        if !self.admits(to, sender) {
-            return false;
-        }
-        let mut inner = self.inner.lock();
-        let Some(peer) = inner.up.get_mut(&to) else { return true };
-        if peer.awaits_parked(queue, is_huge(bytes)) {
+        if let Some(peer) = self.inner.lock().up.get_mut(&to)
+            && peer.awaits_parked(queue, is_huge(bytes))
+        {
             peer.hold_sender(sender);
             return false;
         }
-        if !peer.awaits_memory() {
-            peer.ungranted_bytes += bytes;
-            return true;
-        }
-        peer.hold_sender(sender);
-        if !std::mem::replace(&mut peer.has_requested_memory, true) {
-            peer.push(ProxyCall::RequestMemory.into());
-            wake(inner);
-        }
-        false
+        self.admits(to, sender)
     }
 
-    /// Returns whether large publishes wait for any peer's grant.
-    pub(crate) fn awaits_any_grant(&self) -> bool {
-        self.inner.lock().up.values().any(|peer| peer.has_requested_memory)
-    }
-
-    /// Resumes the large publishes to a peer.
-    pub(crate) fn grant_memory(&self, to: NodeId) {
-        let mut inner = self.inner.lock();
-        let Some(peer) = inner.up.get_mut(&to) else { return };
-        peer.ungranted_bytes = 0;
-        if std::mem::take(&mut peer.has_requested_memory) {
-            peer.release_held();
-            wake(inner);
-        }
+    /// Wakes the transport, whose task resumes the senders.
+    pub(crate) fn wake(&self) {
+        wake(self.inner.lock());
     }
 
     /// Stops or resumes the deliveries of large messages to a peer.
@@ -521,7 +480,7 @@ mod tests {
             let frame = Frame::Agreement(vec![0; bytes].into());
             queues.send_about(PEER, Some(QueueId(queue)), frame.into());
         }
-        assert!(!queues.admits_large_publish(PEER, QueueId(4), huge));
+        assert!(!queues.admits_publishes(PEER, QueueId(4), huge));
         let mut reassembly = Reassembly::default();
         let mut sizes = Vec::new();
         let mut resumed = Vec::new();
@@ -566,21 +525,6 @@ mod tests {
         assert_eq!(resumed, [None, Some(Sender::Transients)]);
         assert_eq!(queues.next_sender(), None);
         assert_eq!(queues.n_parked(PEER), 1);
-    }
-
-    #[test]
-    fn large_publishes_wait_for_a_grant_beyond_their_share() {
-        let (memory, queues) = (Arc::<MemoryBudget>::default(), SendQueues::default());
-        memory.set_limits(MemoryLimits::new(8 << 20, 1 << 20));
-        queues.set_memory(&memory);
-        queues.open(PEER);
-        let admits = || queues.admits_large_publish(PEER, QueueId(1), 1 << 20);
-        assert_eq!([admits(), admits(), admits(), admits()], [true, true, false, false]);
-        assert_eq!(queues.inner.lock().up[&PEER].frames, [ProxyCall::RequestMemory.into()]);
-        assert!(queues.admits(PEER, Sender::Publishes(QueueId(2))), "small ones pass");
-        queues.grant_memory(PEER);
-        assert_eq!(queues.inner.lock().up[&PEER].waiters.len(), 1);
-        assert!(admits());
     }
 
     #[test]

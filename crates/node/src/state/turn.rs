@@ -24,7 +24,6 @@ use super::journal::GroupHold;
 use super::letters::LetterOutcome;
 use super::mailbox::Ready;
 use super::outbox::Outbox;
-use super::publish_window::PublishWindow;
 use super::queues::{Deletion, QueueCell};
 
 /// The channel that tracked publishes are confirmed to. No client has connection 0.
@@ -43,9 +42,6 @@ pub(crate) struct Turn<'a> {
     pub(crate) backlog_bytes: u64,
     /// The bytes that the connection has added to queues, besides large bodies.
     pub(crate) published_bytes: usize,
-    /// The window of the large messages that the node publishes itself. It ends with the turn, so
-    /// that a stalled queue holds up only the queues that share a letter with it.
-    pub(crate) own_window: Option<PublishWindow>,
     pub(crate) fx: Effects,
     /// The buffer that is lent to each visited queue for its ops. Empty between visits.
     pub(crate) ops: Vec<EmittedOp>,
@@ -112,7 +108,6 @@ impl<'a> Turn<'a> {
             throttle_ms: 0,
             backlog_bytes: 0,
             published_bytes: 0,
-            own_window: None,
             fx: Effects::default(),
             ops: Vec::new(),
             outboxes: VecDeque::new(),

@@ -16,7 +16,7 @@ pub(super) fn stats(node: &Node) -> MemoryBudgetStats {
 fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     let limits = budget.limits();
     let closes = budget.closes().by_reason();
-    let messages = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Unstored];
+    let messages = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Unstored, MemoryUse::Logs];
     MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,

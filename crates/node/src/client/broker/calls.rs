@@ -32,7 +32,7 @@ impl NodeBroker<'_, '_> {
         if !self.handle.unconfirmed.is_empty()
             && let Some(queue) = self.observed_queue(&call)
         {
-            origin.publishes().exceed_window(queue, self.handle.id, self.turn);
+            origin.publishes().send_at_once(queue, self.handle.id, self.turn);
         }
         match call {
             Call::Open { vhost, user } => return Some(Answer::Opened(self.open(&vhost, &user))),

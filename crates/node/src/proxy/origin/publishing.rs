@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
-use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, QueueMeta, Timestamp};
-use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
-use super::window::PublishWindows;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::packing::pack;
 use crate::proxy::producer::{Producer, PublishRun};
 use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, own_connection,
-    producer_id,
+    ConnectionHandle, Leads, Membership, NodeState, Peers, ProducerKey, QueueCell, Resumed, Turn,
+    UnsentBlock, own_connection, producer_id,
 };
+
+/// The most producers that one call resumes. The frames for all peers wait meanwhile.
+const RESUMED_PER_STEP: usize = 256;
 
 /// Numbers the publishes of local clients and sends them to the queue's leader, in order.
 pub(crate) struct PublishForwarder {
@@ -27,7 +27,6 @@ pub(crate) struct PublishForwarder {
     peers: Arc<Peers>,
     proxies: Arc<ProxyTable>,
     leader: Arc<LeaderProxy>,
-    windows: PublishWindows,
 }
 
 /// The result of one step of sending a proxy's waiting publishes.
@@ -38,6 +37,18 @@ enum NextSend {
     Sent,
     /// The caller must pass these runs to the local queue, outside the proxy's lock.
     Here(SmallVec<[PublishRun; 1]>),
+}
+
+/// Frees the threads that wait for a sender which panics. Its block stays unconfirmed.
+struct ReleaseOnPanic<'a>(&'a QueueProxy);
+
+impl Drop for ReleaseOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.state.lock().sending = None;
+            self.0.sent.notify_all();
+        }
+    }
 }
 
 impl PublishForwarder {
@@ -51,11 +62,10 @@ impl PublishForwarder {
             peers: Arc::clone(state.peers()),
             proxies: Arc::clone(proxies),
             leader: Arc::clone(leader),
-            windows: PublishWindows::new(state.memory()),
         })
     }
 
-    /// Numbers and retains a batch, and sends it as soon as the queue has a reachable leader.
+    /// Numbers and retains a batch, and sends it as soon as it has a reachable leader and credit.
     /// Returns the queue's proxy, or `None` on a standalone node.
     pub(super) fn forward(
         &self,
@@ -78,7 +88,7 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            existing.push(incoming, self.state.memory(), turn);
+            existing.push(incoming, self.state.memory(), turn.now);
             state.note_unsent(connection);
         }
         self.send_waiting(&proxy, turn);
@@ -92,6 +102,20 @@ impl PublishForwarder {
         own_producers(&proxy.state.lock(), me).map(Producer::bytes).sum()
     }
 
+    /// Returns the number of clients' publishes that wait to be sent to an available queue.
+    pub(crate) fn n_unsent(&self) -> u64 {
+        let mut n = 0;
+        for proxy in self.proxies.all() {
+            if self.peers.has_majority(proxy.id) && self.peers.leader_of(proxy.id) != Leads::Nobody
+            {
+                let state = proxy.state.lock();
+                let of_clients = state.producers.values().filter(|it| it.is_of_client());
+                n += of_clients.map(Producer::n_unsent).sum::<u64>();
+            }
+        }
+        n
+    }
+
     /// Returns whether a publish that this node had received by `time` is unconfirmed.
     pub(super) fn has_unconfirmed_from(&self, queue: QueueId, time: Timestamp) -> bool {
         let Some(proxy) = self.proxies.get(queue) else { return false };
@@ -103,11 +127,12 @@ impl PublishForwarder {
     pub(super) fn send_waiting(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         let mut is_sender = false;
         loop {
-            match self.next_step(proxy, is_sender) {
+            match self.next_step(proxy, is_sender, turn.now) {
                 NextSend::Done => return,
                 NextSend::Sent => {}
                 NextSend::Here(runs) => {
                     is_sender = true;
+                    let _guard = ReleaseOnPanic(proxy);
                     for run in runs {
                         let mut block = Block::new();
                         block.append_from(&run.block, run.records);
@@ -131,13 +156,15 @@ impl PublishForwarder {
 
     /// Sends or returns the next waiting block. `is_sender` means that the caller has set
     /// `sending`, and so is the one thread that may publish to the local queue.
-    fn next_step(&self, proxy: &QueueProxy, is_sender: bool) -> NextSend {
+    fn next_step(&self, proxy: &QueueProxy, is_sender: bool, now: Timestamp) -> NextSend {
         let mut state = proxy.state.lock();
         let state = &mut *state;
-        if state.sending && !is_sender {
+        if state.sending.is_some() && !is_sender {
             return NextSend::Done;
         }
-        state.sending = false;
+        if state.sending.take().is_some() {
+            proxy.sent.notify_all();
+        }
         let leader = self.peers.leader_of(proxy.id);
         let remote_leader = match leader {
             Leads::Here => None,
@@ -153,14 +180,15 @@ impl PublishForwarder {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
-        if let Some(window) = publisher.window_of_next()
-            && !self.windows.admits(window, connection, proxy.id)
-        {
+        let key = ProducerKey { connection, queue: proxy.id };
+        if !self.take_credit(key, publisher, false, now) {
             state.waiting.pop_front();
             return NextSend::Sent;
         }
         let bytes = publisher.next_unsent_bytes();
-        if remote_leader.is_some_and(|node| !self.admits(node, proxy.id, bytes)) {
+        if let Some(node) = remote_leader
+            && !self.peers.send_queues().admits_publishes(node, proxy.id, bytes)
+        {
             // Another connection goes first when the peer connection has room.
             state.waiting.rotate_left(1);
             return NextSend::Done;
@@ -170,21 +198,32 @@ impl PublishForwarder {
             state.waiting.pop_front();
         }
         let Some(node) = remote_leader else {
-            state.sending = true;
+            state.sending = Some(connection);
             return NextSend::Here(runs);
         };
         self.send_runs(node, proxy.id, runs);
         NextSend::Sent
     }
 
-    /// Returns whether a block of `bytes` may be sent to a leader now.
-    fn admits(&self, leader: NodeId, queue: QueueId, bytes: usize) -> bool {
-        let send_queues = self.peers.send_queues();
-        if bytes > UNCOUNTED_BYTES_MAX && self.peers.is_cluster_at(FeatureLevel::V3) {
-            send_queues.admits_large_publish(leader, queue, bytes)
-        } else {
-            send_queues.admits(leader, Sender::Publishes(queue))
+    /// Returns whether a producer's next block has the credit that it needs.
+    fn take_credit(
+        &self,
+        key: ProducerKey,
+        producer: &mut Producer,
+        has_turn: bool,
+        now: Timestamp,
+    ) -> bool {
+        let Some(block) = producer.next_needing_credit() else { return true };
+        let block = UnsentBlock { is_urgent: block.is_urgent || has_turn, ..block };
+        let leader = match self.peers.leader_of(key.queue) {
+            Leads::There(node) => node,
+            Leads::Here | Leads::Nobody => self.peers.me(),
+        };
+        let has_credit = self.state.memory_credit().take(key, leader, block, now);
+        if has_credit {
+            producer.note_credit();
         }
+        has_credit
     }
 
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
@@ -204,24 +243,56 @@ impl PublishForwarder {
         }
     }
 
-    /// Resumes the publishes that have waited for room in their window.
-    pub(crate) fn resume_windows(&self, turn: &mut Turn<'_>) {
-        while let Some((connection, queue)) = self.windows.take_open() {
-            let Some(proxy) = self.proxies.get(queue) else { continue };
-            proxy.state.lock().note_unsent(connection);
-            self.send_waiting(&proxy, turn);
+    /// Resumes the publishes that have waited for memory on their queue's replicas.
+    pub(crate) fn resume_with_credit(&self, now: Timestamp) {
+        let credit = self.state.memory_credit();
+        for _ in 0..RESUMED_PER_STEP {
+            let Some(Resumed { producer: key, has_turn }) = credit.next_producer(now) else {
+                return;
+            };
+            let Some(proxy) = self.proxies.get(key.queue) else {
+                credit.forget(key);
+                continue;
+            };
+            let mut state = proxy.state.lock();
+            let Some(producer) =
+                state.producers.get_mut(&key.connection).filter(|it| it.has_more())
+            else {
+                credit.forget(key);
+                continue;
+            };
+            if !self.take_credit(key, producer, has_turn, now) {
+                continue;
+            }
+            state.note_unsent(key.connection);
+            drop(state);
+            let mut turn = Turn::new(now);
+            self.send_waiting(&proxy, &mut turn);
+            self.state.finish(&mut turn);
         }
+        credit.wake();
     }
 
-    /// Sends a client's publishes past its window, so that its request does not overtake them.
-    pub(crate) fn exceed_window(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
+    /// Sends a client's publishes without credit, so that its request does not overtake them.
+    /// It blocks while another thread is passing them to the local queue.
+    pub(crate) fn send_at_once(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let mut state = proxy.state.lock();
         let Some(producer) = state.producers.get_mut(&client) else { return };
-        producer.exceed_window();
+        producer.make_urgent();
+        if state.sending.is_some() {
+            // This thread will wait, and should not do so for the publishes of others.
+            state.waiting.retain(|connection| *connection != client);
+            state.waiting.push_front(client);
+        }
         state.note_unsent(client);
         drop(state);
         self.send_waiting(&proxy, turn);
+        // Another thread may be the sender. It needs only the locks that this one would have taken.
+        proxy.sent.wait_while(&mut proxy.state.lock(), |state| {
+            let has_more = || state.producers.get(&client).is_some_and(Producer::has_more);
+            state.sending.is_some_and(|connection| connection == client || has_more())
+        });
     }
 
     /// Sends a connection's waiting publishes past the peer connection's budget, so that its get,
@@ -287,6 +358,9 @@ impl PublishForwarder {
             let Some(proxy) = self.proxies.get(queue) else { continue };
             let is_stream =
                 self.state.queue_meta(queue).is_some_and(|it| it.kind == QueueKind::Stream);
+            if is_stream {
+                self.send_at_once(queue, handle.id, &mut turn);
+            }
             let done = {
                 let mut state = proxy.state.lock();
                 if is_stream

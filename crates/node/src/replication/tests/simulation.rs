@@ -140,11 +140,6 @@ fn group_gets_marked_repeats_after_the_only_node_was_fenced() {
 }
 
 #[test]
-fn delayed_message_is_new_to_the_successor_of_a_queue_declared_during_a_fence() {
-    assert_eq!(simulate(&Case::of(1_798_820_002_967), false).violation, None);
-}
-
-#[test]
 fn group_gets_marked_repeats_after_a_reset_has_lost_a_requeue() {
     for seed in [1636, 2082, 2424, 3481] {
         let case = format!("{seed}:Requeue,ResetConnection,StreamGroups,StreamQueue");

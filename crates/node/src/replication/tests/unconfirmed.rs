@@ -25,6 +25,7 @@ fn publishers_together_stay_within_the_budget_while_their_leader_hangs() {
     assert!((BUDGET_BYTES / 4..BUDGET_BYTES / 2).contains(&held), "{held}");
 
     for _ in 0..200 {
+        node.limit_memory(BUDGET_BYTES / 2);
         world.pump();
         world.run_for(20);
         for publisher in &mut publishers {
@@ -35,4 +36,18 @@ fn publishers_together_stay_within_the_budget_while_their_leader_hangs() {
         assert_eq!(publisher.confirms(world.time()), [Some(true); N_MESSAGES]);
     }
     assert_eq!(node.memory().used_for(MemoryUse::Unstored), 0);
+}
+
+#[test]
+fn first_publishes_of_many_connections_stop_at_twice_the_budget() {
+    let (mut world, _) = mirrored(1);
+    let node = world.node(1).unwrap().clone();
+    node.memory().set_limits(MemoryLimits::new(100_000, 100_000));
+    let mut publishers = [(); 50].map(|()| Amqp::connect(&node, world.time()).confirming());
+    world.hang(0, 500);
+    for publisher in &mut publishers {
+        publisher.publish_body(("", "main"), &[], None, &[0; 10_000]).send(world.time());
+    }
+    let held = node.memory().used_for(MemoryUse::Unstored);
+    assert!((200_000..211_000).contains(&held), "{held}");
 }

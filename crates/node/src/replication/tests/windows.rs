@@ -1,34 +1,110 @@
-//! Tests that the large copies of one client's fan-out enter the replication logs in turn.
+//! Tests that large publishes enter the replication logs only as far as all replicas have room.
 
-use leveret_cluster::limits::Limits;
+use leveret_engine::QueueId;
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
-use leveret_frontend::memory::MemoryLimits;
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use super::{text, wait_in_sync};
 use crate::testing::{Client, World};
 
-#[test]
-fn large_copies_wait_for_earlier_ones_and_no_request_overtakes_them() {
+const BUDGET_BYTES: usize = 12 << 20;
+
+/// The part of it for one of three members.
+const SHARE_BYTES: usize = 1 << 20;
+
+/// Returns three nodes, and three queues that the first leads and all mirror.
+fn cluster() -> (World, [QueueId; 3]) {
     let mut world = World::new(3, 1);
     world.set_policy("q", &[("ha-mode", text("all"))]);
     let queues = ["q1", "q2", "q3"].map(|name| world.declare(0, name));
     queues.iter().for_each(|queue| wait_in_sync(&mut world, *queue));
+    for at in 0..3 {
+        let node = world.node(at).unwrap();
+        node.set_memory_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+        node.commit().checkpoints().set_window(SHARE_BYTES as u64);
+    }
+    (world, queues)
+}
+
+/// Returns clients that have each published a share.
+fn publishers(world: &World, at: usize, queue: QueueId) -> [Client; 8] {
+    [(); 8].map(|()| {
+        let mut client = Client::new(world.node(at).unwrap(), world.time());
+        client.publish(queue, &[&"m".repeat(SHARE_BYTES)]);
+        client
+    })
+}
+
+/// Runs for five seconds with memory checks, and counts the confirms.
+fn n_confirmed(world: &mut World, clients: &mut [Client]) -> usize {
+    for _ in 0..50 {
+        (0..3).for_each(|at| world.node(at).unwrap().limit_memory(SHARE_BYTES));
+        world.pump();
+        world.run_for(100);
+    }
+    clients.iter_mut().for_each(Client::look);
+    clients.iter().map(|client| client.accepted().len()).sum()
+}
+
+#[test]
+fn large_copies_wait_for_earlier_ones_and_no_request_overtakes_them() {
+    let (mut world, queues) = cluster();
     let node = world.node(0).unwrap();
-    let window = Limits::get().unconfirmed_bytes;
-    node.set_memory_limits(MemoryLimits::new(4 * window, window));
-    let [mut client, mut other] = [(); 2].map(|()| Client::new(node, world.time()));
-    client.publish(queues[0], &[&"m".repeat(window)]);
-    let body = "m".repeat(40_000);
-    client.publish(queues[1], &[&body]);
-    client.publish(queues[2], &[&body]);
-    other.publish(queues[1], &[&body]);
+    let mut client = Client::new(node, world.time());
+    for queue in queues {
+        client.publish(queue, &[&"m".repeat(SHARE_BYTES)]);
+    }
     let length = |queue| node.state().queues().get(queue).unwrap().queue.lock().n_messages();
-    assert_eq!(queues.map(length), [1, 1, 0]);
+    assert_eq!(queues.map(length), [1, 0, 0]);
     client.call(Call::Purge { queue: queues[2] });
     assert!(matches!(client.answer(), Answer::Purged(Ok(1))));
-    world.run_until("all copies are confirmed", |_| {
-        client.look();
-        client.accepted().len() == 3
-    });
+    assert_eq!(n_confirmed(&mut world, &mut [client]), 3);
+}
+
+#[test]
+fn full_follower_holds_up_the_publishers_of_other_nodes() {
+    for origin in [0, 1] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
+        let mut clients = publishers(&world, origin, queue);
+        assert_eq!(n_confirmed(&mut world, &mut clients), 1);
+        drop(logs);
+        assert_eq!(n_confirmed(&mut world, &mut clients), 8);
+    }
+}
+
+#[test]
+fn nodes_that_are_full_of_their_own_uploads_do_not_wait_for_each_other() {
+    let (mut world, queues) = cluster();
+    let fill = |at| world.node(at).unwrap().memory().charge(MemoryUse::Uploads, BUDGET_BYTES);
+    let _uploads = [0, 1, 2].map(fill);
+    let mut clients = Vec::from_iter((0..3).flat_map(|at| publishers(&world, at, queues[at])));
+    assert_eq!(n_confirmed(&mut world, &mut clients), 24);
+}
+
+#[test]
+fn follower_with_a_stalled_disk_stops_taking_entries_and_catches_up_later() {
+    let (mut world, [queue, ..]) = cluster();
+    world.slow_disk(2, 20_000);
+    let mut clients = Vec::from_iter((0..3).flat_map(|_| publishers(&world, 0, queue)));
+    assert_eq!(world.node(0).unwrap().resources().n_unsent_publishes(), 23);
+    n_confirmed(&mut world, &mut clients);
+    assert_eq!(n_confirmed(&mut world, &mut clients), 24);
+    let used = world.node(2).unwrap().memory().used();
+    assert!(used <= BUDGET_BYTES + 4 * SHARE_BYTES, "{used}");
+    for _ in 0..4 {
+        n_confirmed(&mut world, &mut clients);
+    }
+    assert_eq!(world.in_sync(queue).len(), 3);
+}
+
+#[test]
+fn shutdown_sends_the_publishes_that_a_full_follower_holds_up() {
+    let (mut world, [queue, ..]) = cluster();
+    let _logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
+    let mut clients = publishers(&world, 0, queue);
+    assert_eq!(n_confirmed(&mut world, &mut clients), 1);
+    world.node(0).unwrap().resources().send_without_credit();
+    assert_eq!(n_confirmed(&mut world, &mut clients), 8);
 }

@@ -19,8 +19,8 @@ struct Charges {
     memory: Arc<MemoryBudget>,
     /// In the order of the log.
     entries: VecDeque<(OpIndex, Charge)>,
-    /// The op and the byte limit of this log's last compaction.
-    last_compaction: Option<(OpIndex, usize)>,
+    /// The op up to which this log was last asked to compact.
+    last_compaction: Option<OpIndex>,
 }
 
 impl EntriesInFlight {
@@ -51,7 +51,7 @@ impl EntriesInFlight {
                     last_compaction: None,
                 })
             };
-            let charge = memory.charge(MemoryUse::Messages, bytes);
+            let charge = memory.charge(MemoryUse::Logs, bytes);
             self.0.get_or_insert_with(new).entries.push_back((index, charge));
         }
     }
@@ -61,13 +61,13 @@ impl EntriesInFlight {
         self.0.as_ref().map(|charges| &charges.memory)
     }
 
-    pub(super) fn note_compaction(&mut self, upto: OpIndex, bytes_max: usize) {
+    pub(super) fn note_compaction(&mut self, upto: OpIndex) {
         if let Some(charges) = &mut self.0 {
-            charges.last_compaction = Some((upto, bytes_max));
+            charges.last_compaction = Some(upto);
         }
     }
 
-    pub(super) fn last_compaction(&self) -> Option<(OpIndex, usize)> {
+    pub(super) fn last_compaction(&self) -> Option<OpIndex> {
         self.0.as_ref()?.last_compaction
     }
 
@@ -93,13 +93,13 @@ mod tests {
         for (index, bytes) in (1..).zip([1 << 20, UNCOUNTED_BYTES_MAX, 2 << 20, 4 << 20]) {
             in_flight.add(OpIndex(index), bytes, &memory);
         }
-        assert_eq!(memory.used_for(MemoryUse::Messages), 7 << 20);
+        assert_eq!(memory.used_for(MemoryUse::Logs), 7 << 20);
         let what = WriteKind::Truncate { first: OpIndex(4) };
         in_flight.note_write(&Write { ticket: WriteTicket(1), what }, &memory);
         in_flight.release(OpIndex(2));
-        assert_eq!(memory.used_for(MemoryUse::Messages), 2 << 20);
+        assert_eq!(memory.used_for(MemoryUse::Logs), 2 << 20);
         in_flight.release(OpIndex(3));
-        assert_eq!(memory.used_for(MemoryUse::Messages), 0);
+        assert_eq!(memory.used_for(MemoryUse::Logs), 0);
         assert!(in_flight.memory().is_none());
     }
 }

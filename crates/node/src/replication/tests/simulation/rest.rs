@@ -36,7 +36,7 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
         // A stream keeps its messages, but need not do so in memory.
         node.limit_memory(0);
         for purpose in MEMORY_USES {
-            let base = if purpose == MemoryUse::Messages { window_bytes(node) } else { 0 };
+            let base = if purpose == MemoryUse::Logs { window_bytes(node) } else { 0 };
             let bytes = node.memory().used_for(purpose).saturating_sub(base);
             ensure!(bytes == 0, "M3: machine {at} keeps {bytes} bytes for {purpose:?}");
         }

@@ -23,6 +23,10 @@ use crate::testing::{Socket, Touched};
 /// The most turns of a machine's connections at one instant.
 const TURNS_MAX: usize = 10_000;
 
+/// The server's longest interval between memory checks, in milliseconds. They give the grants that
+/// a small budget waits for; other runs check only at each heartbeat.
+const MEMORY_CHECK_MS: u64 = 100;
+
 pub(super) struct Run {
     pub(super) scene: Scene,
     pub(super) watch: Watch,
@@ -204,6 +208,22 @@ impl Run {
     /// Advances time. After each event the nodes are checked, and the clients run.
     pub(super) fn pass(&mut self, ms: u64) {
         let until = self.scene.world.now + ms;
+        if self.scene.plan.resources.budget.is_some() {
+            let first = (self.scene.world.now + 1).next_multiple_of(MEMORY_CHECK_MS);
+            for time in (first..=until).step_by(MEMORY_CHECK_MS as usize) {
+                self.pass_until(time);
+                self.scene.world.pump();
+                for machine in 0..self.scene.world.len() {
+                    self.check_memory(machine);
+                    self.scene.world.pump_one(machine);
+                }
+                self.serve_all();
+            }
+        }
+        self.pass_until(until);
+    }
+
+    fn pass_until(&mut self, until: u64) {
         while let Some(touched) = self.scene.world.step(until) {
             self.scene.ledger.now = self.scene.world.now;
             match touched {
@@ -221,8 +241,7 @@ impl Run {
         self.scene.ledger.now = self.scene.world.now;
     }
 
-    /// Does the periodic work of the server's tasks.
-    fn keep_house(&mut self, machine: usize) {
+    fn check_memory(&self, machine: usize) {
         let Some(node) = self.scene.world.running(machine) else { return };
         // Without a limit, only a page-out fault causes memory pressure. Publishers time out of it,
         // but reads wait for the next memory check, which the server runs ten times per second.
@@ -232,6 +251,12 @@ impl Run {
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
         node.resources().review_huge_turns(self.scene.world.time());
+    }
+
+    /// Does the periodic work of the server's tasks.
+    fn keep_house(&mut self, machine: usize) {
+        self.check_memory(machine);
+        let Some(node) = self.scene.world.running(machine) else { return };
         if closes_clients(&self.scene.world, machine) {
             node.close_all("no majority");
         }

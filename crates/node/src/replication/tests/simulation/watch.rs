@@ -31,12 +31,13 @@ const NODE_TIMERS_MAX: usize = 7;
 const REFUSED_AFTER_MS: u64 = 60_000;
 
 /// All uses of the memory budget.
-pub(super) const MEMORY_USES: [MemoryUse; 5] = [
+pub(super) const MEMORY_USES: [MemoryUse; 6] = [
     MemoryUse::Uploads,
     MemoryUse::Messages,
     MemoryUse::Reads,
     MemoryUse::Output,
     MemoryUse::Unstored,
+    MemoryUse::Logs,
 ];
 
 #[derive(Default)]

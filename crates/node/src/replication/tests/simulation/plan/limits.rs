@@ -28,6 +28,8 @@ pub(super) fn fit_small_budget(limits: &mut Limits) {
     }
     limits.consumer_window_bytes = limits.consumer_window_bytes.min(16 << 10);
     limits.unconfirmed_bytes = limits.unconfirmed_bytes.min(64 << 10);
+    limits.own_backlog_bytes = limits.own_backlog_bytes.min(128 << 10);
+    limits.letter_bytes_min = limits.letter_bytes_min.min(16 << 10);
     limits.commit_window_bytes = limits.commit_window_bytes.min(128 << 10);
 }
 

@@ -1,0 +1,101 @@
+//! Tests of the accounts and of the order of their waiters.
+
+use leveret_engine::ConnectionId;
+
+use super::account::{ARRIVED_MS, STALLED_MS};
+use super::*;
+
+const SHARE: usize = 800;
+
+#[derive(Default)]
+struct Origin {
+    line: CreditLine,
+    unconfirmed: Vec<Arc<Block>>,
+    now: Timestamp,
+}
+
+fn producer(connection: u64, queue: u64) -> ProducerKey {
+    ProducerKey { connection: ConnectionId(connection), queue: QueueId(queue) }
+}
+
+impl Origin {
+    fn send(&mut self, producer: ProducerKey, nodes: &[u64], bytes: usize) -> bool {
+        let block = Arc::new(Block::new());
+        self.unconfirmed.push(Arc::clone(&block));
+        let receivers = Receivers::new(nodes.iter().copied().map(NodeId), bytes, SHARE);
+        let unsent = UnsentBlock { block: &block, bytes, is_urgent: false };
+        self.line.take(producer, receivers, unsent, SHARE, self.now)
+    }
+
+    fn ask(&mut self) -> Vec<u64> {
+        self.line.begin_requests(self.now).iter().map(|node| node.0).collect()
+    }
+
+    /// Confirms everything, and gets the grants of these nodes.
+    fn granted_by(&mut self, nodes: &[u64]) {
+        self.unconfirmed.clear();
+        self.ask();
+        nodes.iter().for_each(|node| self.line.note_grant(NodeId(*node)));
+    }
+
+    fn next(&mut self) -> Option<ProducerKey> {
+        self.line.next(self.now).map(|resumed| resumed.producer)
+    }
+}
+
+#[test]
+fn connections_share_the_credit_and_need_the_grant_of_every_replica() {
+    let mut origin = Origin::default();
+    assert!(origin.send(producer(1, 1), &[1, 2], 10 * SHARE));
+    assert!(!origin.send(producer(2, 2), &[1, 2], SHARE));
+    assert!(origin.ask().is_empty(), "a request must not overtake its block");
+    origin.granted_by(&[1]);
+    assert_eq!(origin.next(), None);
+    origin.granted_by(&[2]);
+    assert_eq!(origin.next(), Some(producer(2, 2)));
+    assert!(origin.send(producer(2, 2), &[1, 2], SHARE) && !origin.line.has_waiters());
+}
+
+#[test]
+fn credit_of_a_stalled_queue_is_requested_without_its_confirm() {
+    let mut origin = Origin::default();
+    assert!(origin.send(producer(1, 1), &[1, 2], SHARE));
+    origin.now = Timestamp(ARRIVED_MS);
+    assert_eq!(origin.ask(), [1, 2]);
+    assert!(origin.ask().is_empty());
+}
+
+#[test]
+fn light_block_passes_heavy_ones() {
+    let mut origin = Origin::default();
+    assert!(origin.send(producer(1, 1), &[1], SHARE) && !origin.send(producer(1, 1), &[1], SHARE));
+    assert!(!origin.send(producer(2, 2), &[1], 100));
+    assert_eq!(origin.next(), Some(producer(2, 2)));
+    assert_eq!(origin.next(), None);
+}
+
+#[test]
+fn fan_out_does_not_keep_another_connection_waiting() {
+    let mut origin = Origin::default();
+    for queue in 0..100 {
+        assert_eq!(origin.send(producer(1, queue), &[1], SHARE), queue == 0);
+    }
+    assert!(!origin.send(producer(2, 0), &[1], SHARE));
+    origin.granted_by(&[1]);
+    assert_eq!([origin.next(), origin.next()], [Some(producer(1, 1)), Some(producer(2, 0))]);
+}
+
+#[test]
+fn earlier_waiter_keeps_its_credit_unless_its_member_has_stalled() {
+    let mut origin = Origin::default();
+    assert!(origin.send(producer(1, 1), &[1, 2], SHARE));
+    assert!(!origin.send(producer(1, 1), &[1, 2], SHARE));
+    origin.granted_by(&[1]);
+    assert!(!origin.send(producer(2, 2), &[1], SHARE));
+    assert_eq!(origin.next(), None);
+
+    origin.now = Timestamp(STALLED_MS);
+    assert_eq!(origin.next(), Some(producer(2, 2)));
+    assert_eq!(origin.next(), Some(producer(1, 1)), "the member may have left the ISR");
+    assert_eq!(origin.next(), None);
+}
