@@ -116,7 +116,7 @@ impl ProxyCoordinator {
         if self.peers.membership().is_none() {
             return;
         }
-        self.remote.producers().forget_producers(queue);
+        self.remote.producers().queue_deleted(queue);
         self.leader.waiting().forget(queue);
         self.leader.roll_call().forget_consumers(queue);
         if let Some(proxy) = self.proxies.get(queue) {

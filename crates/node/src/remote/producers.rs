@@ -6,7 +6,7 @@
 
 mod positions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
 use leveret_cluster::ids::{Epoch, Incarnation, NodeId, ProducerId};
@@ -21,10 +21,18 @@ use crate::state::node_of_id;
 
 pub(crate) use self::positions::ProducerPositions;
 
+/// How many deleted queues still recognise resent publishes.
+const DELETED_MAX: usize = 256;
+
+/// The publish numbers of each producer that a deleted queue has accounted for.
+type Accounted = BTreeMap<ProducerId, RangeSet>;
+
 /// The deduplication state of all producers of the queues led here.
 #[derive(Default)]
 pub(crate) struct ProducerTable {
     progress: Mutex<BTreeMap<(QueueId, ProducerId), ProducerProgress>>,
+    /// Newest first. Locked before `progress`.
+    deleted: Mutex<VecDeque<(QueueId, Accounted)>>,
 }
 
 /// The leader's state for one producer and queue.
@@ -201,8 +209,44 @@ impl ProducerTable {
         fresh
     }
 
-    /// Forgets the producers of a queue that is deleted or may be led by another replica, whose log
-    /// then has their state.
+    /// Forgets the producers of a deleted queue, except for the numbers that it has taken.
+    pub(crate) fn queue_deleted(&self, queue: QueueId) {
+        let mut deleted = self.deleted.lock();
+        let mut table = self.progress.lock();
+        for ((_, producer), progress) in table.extract_if(keys_of(queue), |_, _| true) {
+            let accounted = accounted_of(&mut deleted, (queue, producer));
+            let mut at = 1;
+            while at <= progress.last {
+                let (until, state) = progress.leading_run(at..progress.last + 1);
+                if matches!(state, PublishState::Open | PublishState::Accepted) {
+                    accounted.insert(at..until);
+                }
+                at = until;
+            }
+        }
+    }
+
+    /// Records `n` publishes to a deleted queue. Returns how many are new, and so count as dropped.
+    #[cold]
+    pub(crate) fn admit_late(&self, key: (QueueId, ProducerId), (first, n): (u64, u32)) -> u64 {
+        let mut deleted = self.deleted.lock();
+        let accounted = accounted_of(&mut deleted, key);
+        let end = first.saturating_add(u64::from(n));
+        let mut n_new = 0;
+        let mut at = first;
+        while at < end {
+            let (until, is_resent) = accounted.leading_run(at..end);
+            if !is_resent {
+                accounted.insert(at..until);
+                n_new += until - at;
+            }
+            at = until;
+        }
+        n_new
+    }
+
+    /// Forgets the producers of a queue that may be led by another replica, whose log then has
+    /// their state.
     pub(crate) fn forget_producers(&self, queue: QueueId) {
         self.progress.lock().extract_if(keys_of(queue), |_, _| true).for_each(drop);
     }
@@ -232,6 +276,19 @@ impl ProducerTable {
         let of_queue = progress.range(keys_of(queue));
         of_queue.map(|((_, producer), _)| node_of_id(producer.channel)).collect()
     }
+}
+
+/// Returns a producer's numbers in a deleted queue, which may displace the oldest queue.
+fn accounted_of(
+    deleted: &mut VecDeque<(QueueId, Accounted)>,
+    (queue, producer): (QueueId, ProducerId),
+) -> &mut RangeSet {
+    let found = deleted.iter().position(|(id, _)| *id == queue);
+    if found.is_none() {
+        deleted.truncate(DELETED_MAX - 1);
+        deleted.push_front((queue, Accounted::new()));
+    }
+    deleted[found.unwrap_or(0)].1.entry(producer).or_default()
 }
 
 /// Returns the keys of a queue's producers.
@@ -266,6 +323,17 @@ mod tests {
         assert_eq!(admit(7, 8, 1), Err(Gap));
         assert_eq!(admit(4, 9, 1), Ok(fresh(9..10)), "the origin has the outcomes of 5 to 8");
         assert_eq!(admit(9, 10, 1), Ok(fresh(10..11)));
+    }
+
+    #[test]
+    fn deleted_queue_counts_a_resent_publish_once() {
+        let table = ProducerTable::default();
+        table.admit(KEY, (0, 1, 3), None).unwrap();
+        table.confirm(KEY, (1, 1), ConfirmOutcome::Accepted);
+        table.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
+        table.queue_deleted(KEY.0);
+        assert_eq!(table.admit_late(KEY, (1, 5)), 3, "the queue never had 2, 4 and 5");
+        assert_eq!(table.admit_late(KEY, (1, 6)), 1);
     }
 
     /// Returns the set of all numbers up to `last`, except `missing`.

@@ -109,7 +109,8 @@ impl PublishReceiver {
     ) {
         let n = block.len();
         let Some(cell) = self.state.queues().get(queue) else {
-            self.state.record_drop_in(queue, DropCause::QueueDeleted, n.into(), turn);
+            let n_new = self.remote.producers().admit_late((queue, producer), (first, n));
+            self.state.record_drop_in(queue, DropCause::QueueDeleted, n_new, turn);
             let outcome = ConfirmOutcome::Accepted;
             return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);
         };
