@@ -90,8 +90,8 @@ impl ClientCommands {
             }
             reply(this, proposed, now)
         };
-        let command = match handle.details() {
-            Some(client) => command.by(&client.connection.user),
+        let command = match handle.actor() {
+            Some(user) => command.by(&user),
             None => command,
         };
         if let Some(queue) = self.applier.transient().remote_transient_queue(&command) {
@@ -137,8 +137,8 @@ impl ClientCommands {
         now: Timestamp,
     ) -> Option<Answer> {
         let needs_actor = command.creation().is_some() && command.actor().is_none();
-        let command = if needs_actor && let Some(client) = handle.details() {
-            command.by(&client.connection.user)
+        let command = if needs_actor && let Some(user) = handle.actor() {
+            command.by(&user)
         } else {
             command
         };

@@ -47,6 +47,8 @@ pub(crate) struct ConnectionHandle {
     pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
+    /// The user who has opened it.
+    opened_by: OnceLock<Arc<str>>,
     /// An empty charge in that vhost, which saves looking up the account for each batch.
     vhost_charge: OnceLock<Charge>,
     /// The queues that it uses through a proxy.
@@ -167,6 +169,7 @@ impl ConnectionHandle {
             unconfirmed: UnconfirmedBytes::default(),
             presence: Presence::default(),
             opened_vhost: OnceLock::new(),
+            opened_by: OnceLock::new(),
             vhost_charge: OnceLock::new(),
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
@@ -198,9 +201,19 @@ impl ConnectionHandle {
         (report.details, report.state) = (Some(Arc::new(details)), None);
     }
 
-    /// Records the vhost that the connection has opened.
-    pub(crate) fn note_opened(&self, vhost: &Arc<str>) {
+    /// Records the vhost that the connection has opened, and its user.
+    pub(crate) fn note_opened(&self, vhost: &Arc<str>, user: &Arc<str>) {
         self.opened_vhost.get_or_init(|| Arc::clone(vhost));
+        self.opened_by.get_or_init(|| Arc::clone(user));
+    }
+
+    /// Returns the user whom its commands name, also in its first turn, which has no details yet.
+    /// A removal without a user counts as the broker's own, and outlasts a fence.
+    pub(crate) fn actor(&self) -> Option<Arc<str>> {
+        match self.details() {
+            Some(details) => Some(Arc::clone(&details.connection.user)),
+            None => self.opened_by.get().cloned(),
+        }
     }
 
     /// Returns the vhost that the connection has opened, or an empty name before that.

@@ -127,7 +127,7 @@ impl NodeBroker<'_, '_> {
     fn open(&mut self, vhost: &Arc<str>, user: &Arc<str>) -> Result<(), BrokerError> {
         let ClientServices { state, auth, events, .. } = self.services;
         auth.admission().connection(&state.topology().read(), self.handle.id, vhost, user)?;
-        self.handle.note_opened(vhost);
+        self.handle.note_opened(vhost, user);
         events.connection_opened(self.handle, user, vhost, self.turn);
         Ok(())
     }

@@ -284,7 +284,10 @@ fn direct_reply_stays_in_its_vhost() {
     let cluster = Cluster::new(1);
     let (mut requester, mut stranger) = (cluster.client(1), cluster.client(1));
     let connections = cluster.node(1).state().connections();
-    connections.get(stranger.channel.connection).unwrap().note_opened(&"other".into());
+    connections
+        .get(stranger.channel.connection)
+        .unwrap()
+        .note_opened(&"other".into(), &"guest".into());
     let channel = requester.channel;
     let token = requester.broker(|broker| broker.open_reply(channel));
     let record = NewRecord {
