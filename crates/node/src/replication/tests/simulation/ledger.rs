@@ -897,6 +897,10 @@ impl Ledger {
     /// A leader change can undo a settlement that is not committed yet.
     pub(super) fn leader_moved(&mut self, queue: usize) {
         self.queues[queue].moves.push(self.now);
+        // Below feature level 4, no target recognises a dead letter that the new leader resends.
+        for message in self.messages.iter_mut().take(self.first_at_level_4) {
+            message.fates[queue].may_leave_twice = true;
+        }
         if self.plan.next(queue).is_some() || self.plan.previous(queue).is_some() {
             self.moves_interrupted();
         }

@@ -179,6 +179,19 @@ fn low_level_excuses_only_the_repeats_of_messages_before_the_rise() {
 
 #[test]
 #[should_panic(expected = "dead-letters 1 twice")]
+fn leader_move_excuses_only_the_repeats_of_messages_before_the_rise() {
+    let mut ledger = Ledger::new(&Plan::of(&"1:QuorumQueue,LevelRise".parse().unwrap()));
+    let early = store(&mut ledger);
+    ledger.level_4_reached();
+    let late = store(&mut ledger);
+    ledger.leader_moved(SOURCE);
+    for number in [early, early, late, late] {
+        ledger.died((SOURCE, number), false);
+    }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 1 twice")]
 fn queue_that_dead_letters_refusals_may_not_repeat_an_accepted_message() {
     let mut ledger = ledger_with(&[Feature::Refuses, Feature::DeadLettersRefused]);
     let open = publish(&mut ledger);
