@@ -42,7 +42,7 @@ use crate::dispatch::Dispatcher;
 use crate::events::{Cause, ClusterEvents, Events};
 use crate::executor::QueueExecutor;
 use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
-use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator};
+use crate::proxy::{LeaderProxy, ProxyCoordinator};
 use crate::replication::ReplicaManager;
 use crate::routing::Router;
 use crate::state::{NodeState, Peers, is_created_by};
@@ -260,7 +260,6 @@ impl MetadataApplier {
         executor: &Arc<QueueExecutor>,
         replicas: &Arc<ReplicaManager>,
         leader: &Arc<LeaderProxy>,
-        origin: &Arc<OriginProxy>,
         coordinator: &Arc<ProxyCoordinator>,
         router: &Arc<Router>,
         dispatcher: &Arc<Dispatcher>,
@@ -271,7 +270,6 @@ impl MetadataApplier {
             events,
             dedup,
             executor,
-            origin,
             coordinator,
             router,
             dispatcher,

@@ -132,7 +132,7 @@ impl Node {
             Dispatcher::new(&state, &stats, &deletions, &dedup, &leader, &origin, &letters);
         let applier = MetadataApplier::new(
             &state, &stats, &events, &cluster_events, &proposer, &deletions, &acks, &dedup,
-            &executor, &replicas, &leader, &origin, &coordinator, &router, &dispatcher,
+            &executor, &replicas, &leader, &coordinator, &router, &dispatcher,
         );
         let views = NodeViews::new(&state, &stats, &auth);
         let admin = QueueAdmin::new(&state, &stats, &executor, &dispatcher, now);

@@ -14,7 +14,7 @@ use crate::dedup::Deduplicator;
 use crate::dispatch::Dispatcher;
 use crate::events::Events;
 use crate::executor::QueueExecutor;
-use crate::proxy::{OriginProxy, ProxyCoordinator};
+use crate::proxy::ProxyCoordinator;
 use crate::routing::{Replay, Router};
 use crate::state::{NodeState, Peers, QueueCell, Timer, Turn};
 use crate::stats::Stats;
@@ -27,7 +27,6 @@ pub(crate) struct ChangeHandler {
     events: Arc<Events>,
     dedup: Arc<Deduplicator>,
     executor: Arc<QueueExecutor>,
-    origin: Arc<OriginProxy>,
     coordinator: Arc<ProxyCoordinator>,
     router: Arc<Router>,
     dispatcher: Arc<Dispatcher>,
@@ -60,7 +59,6 @@ impl ChangeHandler {
         events: &Arc<Events>,
         dedup: &Arc<Deduplicator>,
         executor: &Arc<QueueExecutor>,
-        origin: &Arc<OriginProxy>,
         coordinator: &Arc<ProxyCoordinator>,
         router: &Arc<Router>,
         dispatcher: &Arc<Dispatcher>,
@@ -72,7 +70,6 @@ impl ChangeHandler {
             events: Arc::clone(events),
             dedup: Arc::clone(dedup),
             executor: Arc::clone(executor),
-            origin: Arc::clone(origin),
             coordinator: Arc::clone(coordinator),
             router: Arc::clone(router),
             dispatcher: Arc::clone(dispatcher),
@@ -188,7 +185,6 @@ impl ChangeHandler {
                 if self.peers.has_lost_home(&meta) && cell.queue.lock().log().last_op().is_none() {
                     self.stats.drops().record_lost_unmirrored_queue(&meta, now);
                 }
-                self.origin.publishes().record_unsent_publishes(&meta, &mut turn);
                 self.coordinator.queue_deleted(cell.id, &mut turn);
                 let mut consumers = Vec::new();
                 self.closer.close(&cell, &meta, &mut turn, |queue| {

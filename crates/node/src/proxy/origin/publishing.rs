@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::wire::proxy::ProxyRequest;
-use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, QueueMeta, Timestamp};
+use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, Timestamp};
 use smallvec::SmallVec;
 
 use crate::proxy::leader::LeaderProxy;
@@ -307,13 +306,6 @@ impl PublishForwarder {
         while publisher.has_more() {
             self.send_runs(leader, queue, publisher.take_unsent());
         }
-    }
-
-    /// Records the publishes that a deleted queue never received. Its leader records the others.
-    pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, turn: &mut Turn<'_>) {
-        let Some(proxy) = self.proxies.get(queue.id) else { return };
-        let n = proxy.state.lock().producers.values().map(Producer::n_unsent).sum();
-        turn.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
     }
 
     /// Notifies the leader that a producer has ended and has no unconfirmed publishes. Buffers that

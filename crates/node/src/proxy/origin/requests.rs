@@ -14,6 +14,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::{ProxyRequest, ProxyResponse, SettleAction, SettledRange};
+use leveret_engine::drops::DropCause;
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, HandOver, Outcome, QueueId,
@@ -525,12 +526,18 @@ impl Requester {
         self.answer_all_deleted(proxy.id, turn);
         self.proxies.remove(proxy.id);
         let mut confirms = Vec::new();
+        let mut n_unsent = 0;
         let consumers = {
             let mut state = proxy.state.lock();
-            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut confirms));
+            for producer in state.producers.values_mut() {
+                n_unsent += producer.n_unsent();
+                producer.confirm_all(proxy.id, &mut confirms);
+            }
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
+        // The leader records the publishes that it has received.
+        self.state.record_drop_in(proxy.id, DropCause::QueueDeleted, n_unsent, turn);
         let why = Unstored { queue: proxy.id, cause: UnstoredCause::Deleted };
         self.state.confirm_publishers(confirms, Some(why), turn);
         consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));
