@@ -148,6 +148,20 @@ fn group_gets_marked_repeats_after_a_reset_has_lost_a_requeue() {
 }
 
 #[test]
+fn removal_sent_with_the_login_is_refused_once_it_is_late() {
+    assert_eq!(simulate(&Case::of(1_798_831_000_938), false).violation, None);
+}
+
+#[test]
+fn deletion_counts_unsent_and_resent_publishes_once() {
+    let unsent = "1798830006709:Bodies,Chained,ChangePolicy,Delete,DirectExchange,Expiry,\
+                  FanoutExchange,MirroredChangingQueue,MirroredTwoQueue,Retry,SlowDisk,\
+                  SmallBudget,SmallLimits:14,15,16,20,21,22,23,24,25,26,27,28,30,129";
+    let tally = find_faults([unsent.parse().unwrap(), Case::of(1_798_831_000_406)].into_iter());
+    assert!(tally.new_faults.is_empty(), "{:?}", tally.new_faults);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();
