@@ -218,10 +218,10 @@ impl Checkpointer {
             let is_overrun =
                 cell.replica.is_present() && self.state.journal().pressure().is_overrun();
             let step = if is_overrun { wanted * REPLICA_STEPS } else { wanted };
-            let mut freed = 0;
+            let mut freed = self.evict_undeliverable(&cell, step);
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
-                let paged = queue.page_out_detached(step, bodies);
-                freed = paged.freed + paged.leaving;
+                let paged = queue.page_out_detached(step.saturating_sub(freed), bodies);
+                freed += paged.freed + paged.leaving;
                 paged.checkpoint
             });
             wanted = wanted.saturating_sub(freed);
@@ -234,6 +234,19 @@ impl Checkpointer {
             self.state.journal().cancel_paging();
         }
         Ok(())
+    }
+
+    /// Frees what an unavailable queue has read for its consumers, and returns the bytes.
+    fn evict_undeliverable(&self, cell: &Arc<QueueCell>, wanted: usize) -> usize {
+        let mut queue = cell.queue.lock();
+        if !cell.replica.may_checkpoint() {
+            return 0;
+        }
+        let freed = queue.evict_undeliverable(wanted);
+        if freed > 0 {
+            self.state.queues().usage().note_changed(cell);
+        }
+        freed
     }
 
     /// Creates the checkpoints that incoming and outgoing snapshots wait for.

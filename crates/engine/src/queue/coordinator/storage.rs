@@ -221,6 +221,15 @@ impl Queue {
         pager.page_out(wanted)
     }
 
+    /// Frees about `wanted` bytes of stored blocks if this is a leader that cannot deliver, and
+    /// returns the bytes freed. It needs no checkpoint, which could wait for a majority.
+    pub fn evict_undeliverable(&mut self, wanted: usize) -> usize {
+        if !self.is_leader() || self.is_delivery_enabled() {
+            return 0;
+        }
+        self.delivery.pager(&mut self.log).evict_stored(wanted)
+    }
+
     /// Like [`Self::chunk_loaded`], but after `false` the queue still waits for the chunk.
     pub fn offer_chunk(
         &mut self,

@@ -97,6 +97,22 @@ impl Pager<'_> {
         out
     }
 
+    /// Evicts about `wanted` bytes of blocks that need no new checkpoint, even at the heads.
+    /// Returns the bytes that are free at once.
+    pub(in crate::queue) fn evict_stored(&mut self, wanted: usize) -> usize {
+        let heads = self.near_head(1);
+        let mut freed = 0;
+        for (at, first) in self.eviction_candidates(0, wanted, false) {
+            if heads.contains(&(at, first)) {
+                self.checkpointer.disk.set_head_evicted(true);
+            }
+            if let Some((bytes, true)) = self.evict(at, first) {
+                freed += bytes;
+            }
+        }
+        freed
+    }
+
     /// Evicts the blocks that waited for checkpoint `number`, which group commit `gcn` has written.
     pub(in crate::queue) fn note_stored(&mut self, number: u64, gcn: u64) {
         let pinned = self.pinned();

@@ -162,6 +162,14 @@ fn deletion_counts_unsent_and_resent_publishes_once() {
 }
 
 #[test]
+fn reads_of_an_unavailable_stream_leave_room_for_other_queues() {
+    let violation = simulate(&Case::of(1_798_832_000_830), false).violation;
+    // The budget's peak is a known fault, which is checked last.
+    let known = "M1: a machine has held up to three times its budget";
+    assert!(violation.as_deref().is_none_or(|it| it == known), "{violation:?}");
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();
