@@ -170,6 +170,13 @@ fn reads_of_an_unavailable_stream_leave_room_for_other_queues() {
 }
 
 #[test]
+fn black_hole_extends_to_the_second_replacement_node() {
+    let case = "1798832001774:BlackHole,DeduplicationExchange,OneWayPartition,PowerCut,\
+                ReplaceNode:18,53,54,62,92,98,108,138";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -118,10 +118,13 @@ impl World {
         }
     }
 
-    /// Gives a new machine's links the defects that other machines have on all of theirs.
+    /// Gives a new machine's links the defects that a member has towards all other members.
     pub(super) fn extend_impairments(&mut self, new: usize) {
-        for of in 0..new {
-            let links = (0..new).filter(|to| *to != of).map(|to| self.network.impairment(of, to));
+        let is_member = |at: &usize| !self.metadata().is_forgotten(self.id(*at));
+        let members = Vec::from_iter((0..new).filter(is_member));
+        for &of in &members {
+            let peers = members.iter().filter(|to| **to != of);
+            let links = peers.map(|to| self.network.impairment(of, *to));
             if let Some(all) = links.collect::<Option<Vec<_>>>() {
                 self.network.impair(of, new, all.first().copied());
             }
