@@ -200,7 +200,7 @@ impl QueueExecutor {
             if ops.capacity() <= KEPT_OPS_MAX {
                 OPS.set(ops);
             }
-            if cell.replica.is_present() && queue.log().has_awaited_op() {
+            if cell.replica.is_present() && queue.log().awaited_op().is_some() {
                 self.replica_log.hurry_followers(cell, &mut queue, turn);
             }
             self.state.journal().hurry_if(|| queue.awaits_durability());

@@ -532,30 +532,43 @@ impl ReplicaDriver {
         now: Timestamp,
         effects: &mut replication::Effects,
     ) {
-        let is_open = self.log.open_producers().any(|open| open == producer);
-        if is_open
-            && let ReplicaState::Leading { applied, .. } = &mut self.state
-            && let Ok(index) = self.log.end_producer(producer, now, effects)
-        {
-            queue.log_mut().skip_op(index);
-            *applied = index.max(*applied);
+        if self.log.open_producers().any(|open| open == producer) {
+            self.append_producer_end(queue, producer, now, effects);
         }
     }
 
-    /// Appends an empty entry if this replica leads and its log ends with an ack.
+    /// Appends an empty entry if this replica leads and its log has only acks from the awaited op
+    /// on. Any other entry already makes the followers write that op.
     pub(crate) fn follow_ack_with_no_op(
         &mut self,
         queue: &mut Queue,
         now: Timestamp,
     ) -> Option<replication::Effects> {
-        let ReplicaState::Leading { applied, .. } = &mut self.state else { return None };
-        if !self.log.log().get(*applied).is_some_and(is_ack) {
+        let ReplicaState::Leading { applied, .. } = self.state else { return None };
+        let awaited = queue.log().awaited_op().filter(|op| *op <= applied)?;
+        let is_ack_at = |index| self.log.log().get(OpIndex(index)).is_some_and(is_ack);
+        if !(awaited.0..=applied.0).all(is_ack_at) {
             return None;
         }
         let mut effects = replication::Effects::default();
-        *applied = self.log.end_producer(ProducerId::default(), now, &mut effects).ok()?;
-        queue.log_mut().skip_op(*applied);
+        self.append_producer_end(queue, ProducerId::default(), now, &mut effects);
         Some(effects)
+    }
+
+    /// Appends the end of a producer if this replica leads, and makes the queue skip its index.
+    fn append_producer_end(
+        &mut self,
+        queue: &mut Queue,
+        producer: ProducerId,
+        now: Timestamp,
+        effects: &mut replication::Effects,
+    ) {
+        if let ReplicaState::Leading { applied, .. } = &mut self.state
+            && let Ok(index) = self.log.end_producer(producer, now, effects)
+        {
+            queue.log_mut().skip_op(index);
+            *applied = index.max(*applied);
+        }
     }
 
     /// Applies an event of the replication log to the queue.

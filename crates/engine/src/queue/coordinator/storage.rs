@@ -34,7 +34,7 @@ impl Queue {
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_durability(&self) -> bool {
-        self.log.ops.has_awaited_op()
+        self.log.ops.awaited_op().is_some()
             || match &self.delivery {
                 Work(work) => work.awaits_durability(&self.log),
                 Stream(_) => true,

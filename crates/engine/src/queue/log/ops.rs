@@ -60,12 +60,12 @@ impl Log {
         self.ops.last()
     }
 
-    /// Returns whether a request waits for an earlier op, which can be an ack, to be durable.
+    /// Returns the last op that a request waits for, unless it is durable. It can be an ack.
     #[doc(hidden)]
     #[inline]
     #[must_use]
-    pub fn has_awaited_op(&self) -> bool {
-        self.ops.has_awaited_op()
+    pub fn awaited_op(&self) -> Option<OpIndex> {
+        self.ops.awaited_op()
     }
 
     /// Returns the last op that is durable, or `None` if the queue emits no ops.

@@ -96,8 +96,9 @@ impl OpLog {
     }
 
     #[inline]
-    pub(in crate::queue) fn has_awaited_op(&self) -> bool {
-        self.0.as_ref().is_some_and(|log| log.awaited > log.durable)
+    pub(in crate::queue) fn awaited_op(&self) -> Option<OpIndex> {
+        let log = self.0.as_ref()?;
+        (log.awaited > log.durable).then_some(log.awaited)
     }
 
     /// Whether ops are stored or replicated.

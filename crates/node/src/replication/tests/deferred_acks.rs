@@ -1,5 +1,6 @@
 //! Replicas defer the write of acks only while nothing depends on them. The delay never ends here.
 
+use leveret_cluster::replication::Payload;
 use leveret_engine::queue::lookup::{Found, Lookup};
 use leveret_engine::{QueueId, Settlement, Value};
 
@@ -68,4 +69,25 @@ fn request_that_waits_for_an_ack_has_it_written_at_once() {
     world.run_for(100);
     assert_eq!(client.found(), Some(Ok(Found::Done)));
     assert!(have_all_written(&world, before));
+}
+
+#[test]
+fn ack_after_the_awaited_one_gets_no_empty_entry() {
+    let (mut world, queue, _) = after_ack(("x-service-bus", true.into()));
+    let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+    let ends_with_empty_entry = || {
+        let driver = cell.replica.lock();
+        let log = driver.as_ref().unwrap().replica().unwrap().log();
+        matches!(log.get(log.end().index).unwrap().payload, Payload::SessionEnd(_))
+    };
+    (0..3).for_each(|machine| world.slow_disk(machine, 500));
+    let mut client = Client::new(world.node(0).unwrap(), world.time());
+    client.look_up(queue, Lookup::Cancel(Vec::new()));
+    world.pump();
+    world.run_for(100);
+    assert!(ends_with_empty_entry());
+    assert!(get(&mut world, 0, queue, Some(Settlement::Ack)).is_some());
+    assert!(!ends_with_empty_entry());
+    world.run_for(1000);
+    assert_eq!(client.found(), Some(Ok(Found::Done)));
 }
