@@ -241,9 +241,13 @@ impl ReplicaManager {
             for node in self.peers.send_queues().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }
-            replica.tick(now, fx);
             // The queue's lock orders this check before `peer_reconnected` visits the queue.
             let linked = self.peers.connected_nodes();
+            // A follower without a connection answers no probe, so it stays out without a timer.
+            replica.keep_out_fenced_peers(now, |node| {
+                linked.contains(&node) && !self.peers.metadata().is_live(node)
+            });
+            replica.tick(now, fx);
             let assignment = replica.assignment().cloned();
             for follower in assignment.iter().flat_map(|assignment| &assignment.replicas) {
                 // Snapshot parts count against the node's limit until their timeout has expired.

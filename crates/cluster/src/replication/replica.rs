@@ -6,7 +6,7 @@
 
 use super::effects::{Effects, ReplicaEvent, Write, WriteKind};
 use super::follower::Follower;
-use super::leader::Leader;
+use super::leader::{Leader, REJOIN_DELAY_MS};
 use super::log::{Entry, OpLog, WriteTicket};
 use super::manual_sync::ManualSync;
 use super::messages::{Ack, ReplicaMessage, StaleEpoch};
@@ -387,6 +387,18 @@ impl Replica {
         let Some(pace) = leader.follower(node).and_then(|it| it.pace.as_mut()) else { return };
         if pace.report_to(peer, now) {
             self.advance(now, fx);
+        }
+    }
+
+    /// Keeps the declined followers from being proposed again while their nodes are fenced, as Raft
+    /// would decline them again. Call it before [`Replica::tick`].
+    #[doc(hidden)]
+    pub fn keep_out_fenced_peers(&mut self, now: Timestamp, is_fenced: impl Fn(NodeId) -> bool) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        for follower in &mut leader.followers {
+            if follower.not_before.is_some_and(|at| at <= now) && is_fenced(follower.node) {
+                follower.not_before = Some(now.plus(REJOIN_DELAY_MS));
+            }
         }
     }
 

@@ -627,3 +627,19 @@ fn replicas_recover_from_checkpoints_after_records_are_retired() {
     // An uncommitted ack may be undone.
     assert!(left.ends_with(&(150..600).collect::<Vec<_>>()), "{left:?}");
 }
+
+#[test]
+fn fenced_follower_is_not_proposed_again_until_it_is_live() {
+    let (mut world, queue) = mirrored(5);
+    world.set_raft_partitioned(2, true);
+    world.run_until("the follower is fenced", |world| world.in_sync(queue).len() == 2);
+    world.run_for(3_000);
+    // Each declined proposal raises the version.
+    let version = |world: &World| world.metadata().queue(queue).unwrap().cfg;
+    let before = version(&world);
+    assert_eq!(publish(&mut world, queue, 0..3), [0, 1, 2]);
+    world.run_for(10_000);
+    assert_eq!(version(&world), before);
+    world.set_raft_partitioned(2, false);
+    wait_in_sync(&mut world, queue);
+}
