@@ -197,9 +197,9 @@ impl ConsumerGroups {
     }
 
     /// Ends all memberships without notices. The groups keep their progress, in which the unsettled
-    /// deliveries become repeats. Unconfirmed letters are abandoned.
+    /// deliveries become repeats. They also keep their letters, whose answers still arrive.
     pub(in crate::queue) fn forget_members(&mut self) {
-        let Self { by_name, mut progress, mut letters, .. } = std::mem::take(self);
+        let Self { by_name, mut progress, letters, .. } = std::mem::take(self);
         for (group, members) in by_name {
             for range in members.iter().flat_map(|member| member.unacked.iter()) {
                 progress.entry(group.clone()).or_default().mark_repeats(range);
@@ -208,8 +208,6 @@ impl ConsumerGroups {
         progress.retain(|_, progress| !progress.is_empty());
         progress.values_mut().for_each(GroupProgress::shrink);
         self.progress = progress;
-        // Tickets must not start again, because an abandoned letter can still be answered.
-        letters.abandon_all();
         self.letters = letters;
     }
 

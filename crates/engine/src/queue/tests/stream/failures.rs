@@ -85,6 +85,28 @@ fn paged_out_letter_of_a_member_that_has_left_is_sent_or_delivered_again() {
 }
 
 #[test]
+fn letter_in_flight_at_a_pause_settles_its_message() {
+    for is_confirmed_in_pause in [true, false] {
+        let mut bench = holding_one(Some("dead"));
+        bench.settle(1, 1, 1, Settlement::Reject);
+        let ticket = bench.queue.pop_group_letter().unwrap().ticket;
+        assert_eq!(bench.queue.detach_consumers().len(), 1);
+        bench.queue.pause();
+        if is_confirmed_in_pause {
+            bench.queue.answer_group_letter(ticket, Accepted, bench.now, &mut bench.fx);
+        }
+        bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
+        bench.join(member(2, ACKS, None)).unwrap();
+        assert!(bench.take(2).is_empty());
+        if !is_confirmed_in_pause {
+            bench.queue.answer_group_letter(ticket, Accepted, bench.now, &mut bench.fx);
+        }
+        assert_eq!((bench.take(2), bench.offset("g")), (vec![], Some(2)));
+        assert!(bench.queue.pop_group_letter().is_none());
+    }
+}
+
+#[test]
 fn retry_of_a_letter_skips_the_target_that_has_it() {
     let mut bench = holding_one(Some("dead"));
     exceed_limit(&mut bench);
