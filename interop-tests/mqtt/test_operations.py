@@ -26,6 +26,7 @@ def test_a_stuck_member_is_listed_counted_and_released(broker):
         (held,) = until(lambda: curl(broker.http, f"{queue}/unacked")["messages"])
         assert (held["user_provided_name"], held["payload_start"]) == ("stuck", "one")
         until(lambda: "sender" in str(curl(broker.http, f"{queue}/publishers")), 5)
+        until(lambda: curl(broker.http, "leveret/mqtt/%2F/clients/stuck")["messages_unacknowledged"] == 1)
         assert curl(broker.http, "channels") == []
         other = Client(broker, "other")
         other.subscribe("$share/g/jobs")

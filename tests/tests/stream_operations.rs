@@ -260,6 +260,23 @@ fn truncation_survives_a_kill_and_is_on_the_timeline() {
     node.start().unwrap();
     wait_for_group(&node, 1, 4, 0);
     assert_eq!(join(&node).next_message(1).number(), 6);
+    eventually("the timeline has the overtaken group", TIMEOUT, || {
+        let timeline = node.http().get("/api/leveret/timeline").to_string();
+        timeline.contains("stream.group_overtaken").then_some(())
+    });
+}
+
+#[test]
+fn reset_says_when_it_has_created_the_group() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    ctl(&node, "add_super_stream orders --partitions 2").unwrap();
+    let reset = "reset_offset --super-stream orders --reference biling --to first";
+    for is_new in [true, false] {
+        let done = node.ctl(&Vec::from_iter(reset.split(' ')));
+        let notes = String::from_utf8(done.stderr).unwrap();
+        assert!(done.status.success(), "{notes}");
+        assert_eq!(notes.contains("was created"), is_new, "{notes}");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of stream publishers and readers on a fake node.
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_model::queue::membership::{GROUP_ARGUMENT, MEMBER_ARGUMENT};
+use leveret_model::queue::membership::{GROUP_ARGUMENT, MEMBER_ARGUMENT, Membership};
 use leveret_model::queue::tracking::Start;
 use leveret_model::record::sections::Sections;
 use leveret_model::{BrokerError, Command, ConnectionId, PeerAddress, QueueDeclare, Timestamp};
@@ -10,7 +10,7 @@ use super::*;
 use crate::broker::Call;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscription};
 use crate::testing::FakeNode;
-use crate::{ChannelStats, Peer, Subscriber};
+use crate::{ChannelStats, ConnectionSettings, Peer, Subscriber};
 
 /// A connection to a node with the stream `s` and the classic queue `q`.
 struct Bench {
@@ -201,6 +201,22 @@ fn group_argument_needs_a_stream_and_level_3_and_a_client_cannot_claim_a_turn() 
     assert_eq!(is_member(&mut bench, "q", GROUP_ARGUMENT), None);
     bench.node.environment.level.set(2);
     assert_eq!(is_member(&mut bench, "s", GROUP_ARGUMENT), None);
+}
+
+#[test]
+fn handover_may_take_the_consumer_timeout_and_at_least_a_minute() {
+    for (consumer_timeout_ms, handover_ms) in [(Some(90_000), 90_000), (Some(1), 60_000), (None, 0)]
+    {
+        let mut bench = Bench::new();
+        let settings = ConnectionSettings { consumer_timeout_ms, ..ConnectionSettings::default() };
+        bench.consumers = Consumers::new(Arc::new(settings), Role::Application);
+        let arguments = Table(vec![(GROUP_ARGUMENT.into(), "g".into())]);
+        let wanted =
+            Subscription { queue: "s", tag: "t", no_ack: false, exclusive: false, arguments };
+        let call = Subscriber::new(key(1), 1).subscribe(wanted, &mut bench.cx()).unwrap();
+        let Call::Consume { spec, .. } = call else { panic!("{call:?}") };
+        assert_eq!(Membership::of(&spec.arguments).unwrap().handover_ms, handover_ms);
+    }
 }
 
 #[test]

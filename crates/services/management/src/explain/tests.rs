@@ -4,8 +4,8 @@ use super::replicas::SLOW_MS;
 use super::*;
 use leveret_model::Overflow;
 use leveret_model::drops::DropCause;
-use leveret_model::settings::DeadLetterTarget;
-use leveret_model::view::holders::LostLetters;
+use leveret_model::settings::{DeadLetterTarget, StreamSettings};
+use leveret_model::view::holders::{LostLetters, RequeueLoop};
 use leveret_model::view::{
     Alarm, ConsumerFlow, ConsumerState, FollowerState, FollowerView, GroupFlow, Lag, MemberState,
     ReplicaView,
@@ -122,6 +122,16 @@ fn backlog_is_explained_by_the_state_of_the_consumers() {
     assert_finds(&with_backlog(&[full, Open]), &[(Cause::ConsumerNotReading, "consumer 'c1'")]);
     let expected = [(Cause::PrefetchFull, "'c1'"), (Cause::SingleActiveConsumer, "'c1' gets")];
     assert_finds(&with_backlog(&[Waiting, full]), &expected);
+}
+
+#[test]
+fn requeue_loop_in_a_stream_is_not_blamed_on_the_prefetch() {
+    let mut facts = with_backlog(&[ConsumerState::PrefetchFull(10)]);
+    let stream = StreamSettings { max_bytes: None, max_age: None, segment_bytes: 1000 };
+    Arc::make_mut(&mut facts.settings).stream = Some(Box::new(stream));
+    assert_finds(&facts, &[(Cause::PrefetchFull, "'c0'")]);
+    leader(&mut facts).troubles.requeue_loop = Some(RequeueLoop::default());
+    assert_finds(&facts, &[(Cause::RequeueLoop, "x-delivery-limit")]);
 }
 
 #[test]

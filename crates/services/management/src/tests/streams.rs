@@ -44,6 +44,27 @@ async fn aggregated_metrics_keep_the_groups_that_are_furthest_behind() {
 }
 
 #[tokio::test]
+async fn metrics_count_how_far_an_offset_is_outside_its_stream() {
+    let fake = broker_with_groups(0).await;
+    let offsets = [("overtaken", 2), ("ahead", 507)].map(|(name, offset)| OffsetLag {
+        reference: name.into(),
+        offset: Some(offset),
+        lag: 0,
+        lag_ms: 0,
+    });
+    let stats = StreamStats { first: 500, end: 500, ..StreamStats::default() };
+    let tracking = Tracking { stats, offsets: offsets.into(), ..Tracking::default() };
+    fake.trackings.lock().unwrap().insert(fake.queue_id("s"), tracking);
+    let text = fake.scrape("/metrics").await;
+    for series in [
+        r#"leveret_stream_group_missed_messages{vhost="/",queue="s",group="overtaken"} 497"#,
+        r#"leveret_stream_group_ahead_messages{vhost="/",queue="s",group="ahead"} 7"#,
+    ] {
+        assert!(text.lines().any(|line| line == series), "{series}");
+    }
+}
+
+#[tokio::test]
 async fn truncation_needs_one_position_within_the_stream() {
     let fake = broker_with_groups(0).await;
     for before in [

@@ -322,6 +322,17 @@ fn requeue_repeats_only_that_message_with_its_count() {
 }
 
 #[test]
+fn message_that_a_group_keeps_requeueing_is_a_loop() {
+    let mut bench = Bench::with_messages(1);
+    bench.join(member(1, ACKS, None)).unwrap();
+    for _ in 0..5 {
+        assert_eq!(bench.take(1), same(0..1));
+        bench.settle(1, 0, 1, Settlement::RequeueFailed);
+    }
+    assert!(bench.queue.troubles(bench.now).requeue_loop.is_some());
+}
+
+#[test]
 fn reset_also_replays_the_settled_messages_after_the_stored_offset() {
     let mut bench = Bench::with_messages(3);
     bench.join(member(1, ACKS, None)).unwrap();
