@@ -88,10 +88,16 @@ impl Journal {
     ) -> u64 {
         let bytes: usize = new_writes.iter().map(ReplicaWrite::size).sum();
         let replaced = new_writes.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
+        let kinds = new_writes.iter().map(ReplicaWrite::kinds).reduce(|all, next| OpKinds {
+            has_acks: all.has_acks || next.has_acks,
+            has_others: all.has_others || next.has_others,
+        });
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
-            new_writes.iter().for_each(|write| self.note_kinds(&mut open, write.kinds()));
+            if let Some(kinds) = kinds {
+                self.note_kinds(&mut open, kinds);
+            }
             if let Some(Content::Replica { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
