@@ -203,7 +203,7 @@ impl QueueExecutor {
             if cell.replica.is_present() && queue.log().awaited_op().is_some() {
                 self.replica_log.hurry_followers(cell, &mut queue, turn);
             }
-            self.state.journal().hurry_if(|| queue.awaits_durability());
+            self.state.journal().hurry_if(|| are_acks_due(cell, &queue));
             if turn.fx.delete.take().is_some() {
                 turn.deletes.extend(self.deletions.decide_deletion(cell));
             }
@@ -412,4 +412,13 @@ impl QueueExecutor {
     pub(super) fn poll_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.with_replica(cell, turn, |_, _, _| {});
     }
+}
+
+/// Returns whether a queue's acks are written without waiting for the next publish.
+///
+/// A consumer whose ack overtakes a confirm will probably take the next message during that write,
+/// and this message is then never written. A replica writes it in any case.
+fn are_acks_due(cell: &QueueCell, queue: &Queue) -> bool {
+    queue.awaits_durability()
+        || (!cell.replica.is_present() && queue.log().has_confirms_until_durable())
 }

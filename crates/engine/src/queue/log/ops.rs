@@ -68,6 +68,14 @@ impl Log {
         self.ops.awaited_op()
     }
 
+    /// Returns whether a confirm waits for an op to be durable.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_confirms_until_durable(&self) -> bool {
+        self.ops.has_confirms_until_durable()
+    }
+
     /// Returns the last op that is durable, or `None` if the queue emits no ops.
     #[must_use]
     pub fn last_durable_op(&self) -> Option<OpIndex> {

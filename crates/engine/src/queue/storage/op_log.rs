@@ -244,6 +244,11 @@ impl OpLog {
         }
     }
 
+    #[inline]
+    pub(in crate::queue) fn has_confirms_until_durable(&self) -> bool {
+        self.0.as_ref().is_some_and(|log| !log.until_durable.is_empty())
+    }
+
     /// Nacks all pending publishes.
     pub(in crate::queue) fn refuse_all(&mut self, fx: &mut Effects) {
         let Some(log) = &mut self.0 else { return };

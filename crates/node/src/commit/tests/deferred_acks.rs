@@ -52,7 +52,7 @@ fn publish_is_written_at_once_with_the_acks_before_it() {
 }
 
 #[test]
-fn ack_is_deferred_while_an_earlier_publish_awaits_its_confirm() {
+fn ack_that_overtakes_a_confirm_is_written_at_once() {
     let bench = deferring();
     let mut batch = PublishBatch::default();
     batch.block.push(&record(b"last", true));
@@ -62,7 +62,8 @@ fn ack_is_deferred_while_an_earlier_publish_awaits_its_confirm() {
     let syncing = bench.node.seal(Waker::noop(), &mut || bench.store.allocate_slot()).unwrap();
     assert!(syncing.is_some());
     bench.get(Settlement::Ack);
-    assert_eq!(bench.commit(), 0);
+    let next = bench.node.seal(Waker::noop(), &mut || bench.store.allocate_slot()).unwrap();
+    assert!(next.is_some());
 }
 
 #[test]
