@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::encoding::{Encoder, Encoding};
-use crate::budget::{MemoryBudget, Reservation, Workers, fetch_bytes_max};
+use crate::budget::{MemoryBudget, Workers, fetch_bytes_max};
 use crate::error::ApiError;
 
 /// The encoded size from which a part of the response is sent.
@@ -21,15 +21,8 @@ static UNREAD: MemoryBudget = MemoryBudget::mib(256);
 
 /// A part of a response, with its share of [`UNREAD`].
 struct Part {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     is_last: bool,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for Part {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 /// Takes the text of a scrape, on a blocking thread.
@@ -51,7 +44,7 @@ impl ResponseWriter {
 fn send(parts: &mpsc::Sender<Part>, mut bytes: Vec<u8>, is_last: bool) -> Result<(), ApiError> {
     bytes.shrink_to_fit();
     let reservation = Handle::current().block_on(UNREAD.reserve(bytes.len()))?;
-    let sent = parts.blocking_send(Part { bytes, is_last, _reservation: reservation });
+    let sent = parts.blocking_send(Part { bytes: reservation.attach(bytes.into()), is_last });
     sent.map_err(|_| ApiError::unavailable("the client has left"))
 }
 
@@ -75,7 +68,7 @@ pub(super) async fn stream(
         Err(error) = &mut work => return Err(error),
     };
     if first.is_last {
-        return Ok(Bytes::from_owner(first).into());
+        return Ok(first.bytes.into());
     }
     Ok(Body::new(Parts { first: Some(first), receiver, has_ended: false }))
 }
@@ -106,7 +99,7 @@ impl HttpBody for Parts {
             return Poll::Ready(Some(Err(io::Error::other("the scrape was aborted"))));
         };
         self.has_ended = part.is_last;
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(part)))))
+        Poll::Ready(Some(Ok(Frame::data(part.bytes))))
     }
 }
 
