@@ -76,7 +76,10 @@ pub use self::connections::Endpoints;
 pub(crate) use self::connections::{
     ConnectionDetails, ConnectionHandle, SentTotals, UnconfirmedCharge,
 };
-pub(crate) use self::consumer::{PROTOCOL_ARGUMENT, ProxyConsumer, decode_delivery, weight};
+pub(crate) use self::consumer::{
+    DeliveryGate, PROTOCOL_ARGUMENT, ProxyConsumer, UnreadCharge, decode_delivery, weight,
+    window_step_bytes,
+};
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;

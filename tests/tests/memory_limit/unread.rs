@@ -1,12 +1,13 @@
 //! Tests that clients which do not read hold up nobody, and get all their messages later.
 
 use leveret_tests::codec::PropertiesWriter;
-use leveret_tests::{Client, FieldTable, Outgoing};
+use leveret_tests::{Client, FieldTable, Outgoing, TIMEOUT, arguments, basic, eventually, text};
 
 use super::nodes::Nodes;
 use super::{MIB, SMALL_LIMIT};
 
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+const N_EVENTS: u16 = 150;
 
 fn pattern(size: usize) -> Vec<u8> {
     Vec::from_iter(0..251).repeat(size / 251)
@@ -58,4 +59,69 @@ fn direct_replies_beyond_the_budget_wait_for_their_reader() {
             assert!(caller.next_message(1).body == body);
         }
     });
+}
+
+/// Declares a stream on the second node, with more messages than fit in a consumer's window.
+fn fill_stream(nodes: &Nodes, body: &[u8]) {
+    let mut publisher = Client::connect(nodes.brokers()[1]);
+    publisher.confirms(1);
+    publisher.declare_durable(1, "events", arguments([("x-queue-type", text("stream"))]));
+    for _ in 0..N_EVENTS {
+        publisher.publish_confirmed(1, &Outgoing::new("", "events", body.to_vec()));
+    }
+}
+
+/// Starts `n` consumers of that stream on one connection to the first node, and reads nothing.
+fn subscribe(nodes: &Nodes, n: usize) -> Client {
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.prefetch(1, N_EVENTS);
+    for tag in 0..n {
+        let consume = basic::Consume {
+            queue: "events".into(),
+            consumer_tag: tag.to_string().into(),
+            arguments: arguments([("x-stream-offset", text("first"))]),
+            nowait: true,
+            ..basic::Consume::default()
+        };
+        client.send(1, consume);
+    }
+    client
+}
+
+/// Waits until the stream has `n` consumers.
+fn await_consumers(nodes: &Nodes, n: usize) {
+    eventually("all consumers have subscribed", TIMEOUT, || {
+        (nodes.http().get("/api/queues/%2f/events")["consumers"] == n).then_some(())
+    });
+}
+
+#[test]
+fn hundreds_of_stalled_consumers_of_another_nodes_stream_stop_no_other() {
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let body = pattern(10_000);
+    fill_stream(&nodes, &body);
+    nodes.beside_bystanders(|| {
+        let _stalled = subscribe(&nodes, 400);
+        await_consumers(&nodes, 400);
+        let mut reader = subscribe(&nodes, 1);
+        for _ in 0..N_EVENTS {
+            assert!(reader.next_message(1).body == body);
+        }
+    });
+}
+
+#[test]
+fn deliveries_from_another_node_resume_after_thousands_of_stalled_consumers() {
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let body = pattern(32_000);
+    fill_stream(&nodes, &body);
+    let stalled = [(); 16].map(|()| subscribe(&nodes, 500));
+    await_consumers(&nodes, 8000);
+    let mut reader = subscribe(&nodes, 1);
+    await_consumers(&nodes, 8001);
+    drop(stalled);
+    for _ in 0..N_EVENTS {
+        assert!(reader.next_message(1).body == body);
+    }
+    nodes.check_peaks();
 }

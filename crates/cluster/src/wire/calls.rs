@@ -65,7 +65,7 @@ pub enum ProxyCall {
         /// The epoch and the op of an earlier [`Progress::Changed`].
         awaits: Option<(Epoch, OpIndex)>,
     },
-    /// Stops or resumes the deliveries of large messages to the sender, from feature level 3 on.
+    /// Stops or resumes the deliveries to the sender, from feature level 3 on.
     /// They also resume when the sender's connection closes.
     HoldDeliveries {
         /// The consumers for which they stop.
@@ -103,17 +103,19 @@ pub enum ProxyCall {
     },
 }
 
-/// The consumers of a node that get no deliveries of large messages, from fewest to most.
+/// The consumers of a node that get no deliveries, from fewest to most.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DeliveryHold {
     /// No consumer.
     #[default]
     Off,
-    /// Those that have used half of their flow control window.
+    /// Those that have unread deliveries, to judge by their flow control window.
     Behind,
-    /// Every consumer.
+    /// Also every consumer of large messages.
     All,
+    /// Every consumer, from feature level 4 on.
+    AllSizes,
 }
 
 /// A message to a client's node, usually from a queue's leader.

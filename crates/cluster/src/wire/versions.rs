@@ -2,7 +2,7 @@
 //!
 //! Every version can carry the frames of the versions before it, with the same payload bytes.
 
-use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use super::calls::{DeliveryHold, ProxyCall, ProxyMessage, ProxyNotice};
 use super::dedup::DedupMessage;
 use super::proxy::{ProxyEvent, ProxyRequest, ProxyResponse, SettleAction};
 use super::routing::Body;
@@ -105,6 +105,7 @@ impl PeerFrame {
                 }) => VERSION_7,
                 ProxyMessage::Call(
                     ProxyCall::Purge { .. }
+                    | ProxyCall::HoldDeliveries { hold: DeliveryHold::AllSizes }
                     | ProxyCall::ClaimHugeTurn { .. }
                     | ProxyCall::CheckProducer { .. },
                 )

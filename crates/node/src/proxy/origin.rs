@@ -4,7 +4,6 @@
 mod consumers;
 mod credit;
 mod failover;
-mod gate;
 mod locks;
 mod lookups;
 mod publishing;
@@ -24,7 +23,6 @@ use leveret_frontend::subscriber::{LockId, LockRequest};
 use self::consumers::ProxyConsumers;
 use self::credit::CreditForwarder;
 use self::failover::OriginFailover;
-use self::gate::DeliveryGate;
 use self::locks::LockKeeper;
 use self::lookups::Lookups;
 use self::publishing::PublishForwarder;
@@ -39,8 +37,8 @@ use crate::executor::QueueExecutor;
 use crate::proposals::Deletions;
 use crate::remote::RemoteClients;
 use crate::state::{
-    ConnectionHandle, LockCall, LockCallId, NodeState, QueueCell, Turn, connection_of,
-    decode_delivery,
+    ConnectionHandle, DeliveryGate, LockCall, LockCallId, NodeState, QueueCell, Turn,
+    connection_of, decode_delivery,
 };
 
 pub(crate) use self::lookups::overwrites;
@@ -185,7 +183,8 @@ impl OriginProxy {
                 match decode_delivery(consumer, &messages, |packed| self.gate.unpack(from, packed))
                 {
                     Some(delivery) => {
-                        self.consumers.receive_delivery(from, queue, consumer, delivery)
+                        let charge = self.gate.charge_rest(from, &delivery.block);
+                        self.consumers.receive_delivery(from, queue, delivery, charge)
                     }
                     None => {
                         tracing::error!(node = %from, "dropping corrupt proxied delivery")

@@ -233,12 +233,12 @@ impl RemoteConsumers {
         (!it.waiting).then_some(it.room)
     }
 
-    /// Returns whether a consumer has used half of its window, which one with nothing unread has
-    /// not. If so, its deliveries count as waiting for [`Self::add_room`].
-    pub(crate) fn note_if_behind(&self, id: ConsumerId) -> bool {
+    /// Returns whether a consumer has used `bytes` of its window. If so, its deliveries count as
+    /// waiting for [`Self::add_room`].
+    pub(crate) fn note_if_behind(&self, id: ConsumerId, bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Some(subscription) = inner.by_id.get_mut(&id) else { return false };
-        let is_behind = subscription.room <= Limits::get().consumer_window_bytes / 2;
+        let is_behind = subscription.room + bytes <= Limits::get().consumer_window_bytes;
         subscription.waiting |= is_behind;
         is_behind
     }

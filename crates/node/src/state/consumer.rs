@@ -3,6 +3,7 @@
 //! Deliveries from the leader wait in the consumer's inbox until the connection takes them. The
 //! inbox also tracks unacked messages, so that the consumer can resume after a failover.
 
+mod gate;
 mod grant;
 mod member;
 
@@ -32,6 +33,11 @@ use super::connections::ConnectionHandle;
 use super::peers::Peers;
 use super::ranges::{ranges_of, row};
 
+pub(crate) use self::gate::{DeliveryGate, UnreadCharge};
+
+/// The number of steps in which a consumer's flow control window returns to its leader.
+const WINDOW_STEPS: u64 = 64;
+
 /// The argument that tells a queue's leader the protocol of a consumer, unless it is AMQP 0-9-1.
 pub(crate) const PROTOCOL_ARGUMENT: &str = "x-leveret-protocol";
 
@@ -49,6 +55,8 @@ pub(crate) struct ProxyConsumer {
 struct Inbox {
     /// Deliveries not yet taken. Each has a `Ready` notification pending or counted in `held_up`.
     deliveries: VecDeque<Delivery>,
+    /// One for each of `deliveries`.
+    charges: VecDeque<UnreadCharge>,
     /// The number of notifications that were used up while the channel had no credit.
     held_up: u32,
     /// Bytes passed to the client and not yet returned to the leader as window.
@@ -93,11 +101,14 @@ pub(crate) struct TakeOutcome {
 }
 
 /// The result of [`ProxyConsumer::arrived`].
+#[derive(Default)]
 pub(crate) struct Arrival {
     /// Whether a delivery was queued, so that the connection must be notified.
     pub(crate) is_new: bool,
     /// The messages that the consumer refused, to be returned to the leader.
     pub(crate) back: Option<SeqRange>,
+    /// The bytes of window that skipped duplicates have used, to be returned too.
+    pub(crate) room: Option<u64>,
 }
 
 impl Inbox {
@@ -110,6 +121,7 @@ impl Inbox {
         if let Some(grant) = &mut self.grant {
             grant.discard(self.deliveries.iter().map(|delivery| u64::from(delivery.n)).sum());
         }
+        self.charges.clear();
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
@@ -266,31 +278,39 @@ impl ProxyConsumer {
     }
 
     /// Adds a delivery from the node `from` to the inbox.
-    pub(crate) fn arrived(&self, from: NodeId, mut delivery: Delivery) -> Arrival {
+    pub(crate) fn arrived(
+        &self,
+        from: NodeId,
+        mut delivery: Delivery,
+        charge: UnreadCharge,
+    ) -> Arrival {
         let mut inbox = self.inbox.lock();
         let all = positions(&delivery);
         if inbox.cancelled || inbox.leader != Some(from) {
-            return Arrival { is_new: false, back: Some(all) };
+            return Arrival { back: Some(all), ..Arrival::default() };
         }
         if inbox.unanswered.is_some() {
             // Do not return them: that would arrive after the request, and undo their redelivery.
-            return Arrival { is_new: false, back: None };
+            return Arrival::default();
         }
         // A resent consume request restarts the stream at its original offset, so skip duplicates.
         let n_repeated = inbox.n_duplicates(&delivery);
         let back = (n_repeated > 0).then_some(SeqRange { n: n_repeated, ..all });
+        let room = back.map(|range| weight(&Delivery { n: range.n, ..delivery.clone() }));
         if n_repeated > 0
             && let Some(grant) = inbox.grant.as_mut()
         {
             grant.discard(n_repeated.into());
         }
         if n_repeated == delivery.n {
-            return Arrival { is_new: false, back };
+            return Arrival { is_new: false, back, room };
         }
         delivery.skip(n_repeated);
         inbox.deliveries.push_back(delivery);
+        inbox.charges.push_back(charge);
+        debug_assert_eq!(inbox.charges.len(), inbox.deliveries.len());
         inbox.was_active = true;
-        Arrival { is_new: true, back }
+        Arrival { is_new: true, back, room }
     }
 
     /// Moves the oldest delivery to `out`, or as much of it as the budget and channel credit allow.
@@ -313,6 +333,7 @@ impl ProxyConsumer {
         front.skip(n);
         if front.n == 0 {
             inbox.deliveries.pop_front();
+            inbox.charges.pop_front();
         } else if n < fits {
             taken.is_held_up = inbox.held_up == 0 && !self.spec.no_ack;
             inbox.held_up += 1;
@@ -339,7 +360,7 @@ impl ProxyConsumer {
             inbox.unacked.insert(row(range));
         }
         out.push(part);
-        if inbox.passed >= Limits::get().consumer_window_bytes / 2 {
+        if inbox.passed >= window_step_bytes() {
             taken.room = Some(std::mem::take(&mut inbox.passed));
         }
         taken
@@ -392,6 +413,7 @@ impl ProxyConsumer {
         let Some(grant) = &mut inbox.grant else { return };
         let ConsumerNotice::Report(report) = notice else { return self.notify(notice) };
         let excess = grant.hold(report, &mut inbox.deliveries);
+        inbox.charges.truncate(inbox.deliveries.len());
         if !excess.is_empty() {
             let queue = self.queue;
             let consumer = self.spec.id;
@@ -531,6 +553,12 @@ impl ProxyConsumer {
 
 fn positions(delivery: &Delivery) -> SeqRange {
     SeqRange { first: delivery.first_seq, n: delivery.n }
+}
+
+/// Returns the bytes of taken deliveries from which their window returns to the leader. A consumer
+/// with nothing unread has therefore used less.
+pub(crate) fn window_step_bytes() -> u64 {
+    Limits::get().consumer_window_bytes.div_ceil(WINDOW_STEPS)
 }
 
 /// Returns the bytes that a delivery counts against the flow control window.

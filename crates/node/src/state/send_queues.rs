@@ -76,7 +76,7 @@ struct SendQueue {
     last_bytes: usize,
     /// Served first come, first served.
     waiters: VecDeque<Waiter>,
-    /// The consumers for which the peer has no room for large messages.
+    /// The consumers for which the peer has no room.
     hold: DeliveryHold,
     /// The senders that wait for the end of a hold or for huge frames, oldest first.
     held: Vec<Sender>,
@@ -308,12 +308,12 @@ impl SendQueues {
         to: NodeId,
         queue: QueueId,
         consumer: ConsumerId,
-        stopped_by: Option<DeliveryHold>,
+        stopped_by: DeliveryHold,
+        are_large: bool,
     ) -> bool {
         let sender = Sender::Deliveries(consumer);
         if let Some(peer) = self.inner.lock().up.get_mut(&to)
-            && (stopped_by.is_some_and(|least| peer.hold >= least)
-                || peer.awaits_parked(queue, stopped_by.is_some()))
+            && (peer.hold >= stopped_by || peer.awaits_parked(queue, are_large))
         {
             peer.hold_sender(sender);
             return false;
@@ -338,7 +338,12 @@ impl SendQueues {
         wake(self.inner.lock());
     }
 
-    /// Stops or resumes the deliveries of large messages to a peer.
+    /// Returns whether a peer has stopped any of its deliveries.
+    pub(crate) fn has_hold(&self, to: NodeId) -> bool {
+        self.inner.lock().up.get(&to).is_some_and(|peer| peer.hold != DeliveryHold::Off)
+    }
+
+    /// Stops or resumes the deliveries to a peer.
     pub(crate) fn hold_deliveries(&self, to: NodeId, hold: DeliveryHold) {
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return };
@@ -502,8 +507,17 @@ mod tests {
         queues.set_feature_level(FeatureLevel::V4);
         queues.open(PEER);
         let huge = PeerFrame::from(Frame::Agreement(vec![0; Limits::get().link_bytes].into()));
-        let admitted =
-            || [1, 3].map(|id| queues.admits_deliveries(PEER, QueueId(id), ConsumerId(id), None));
+        let admitted = || {
+            [1, 3].map(|id| {
+                queues.admits_deliveries(
+                    PEER,
+                    QueueId(id),
+                    ConsumerId(id),
+                    DeliveryHold::AllSizes,
+                    false,
+                )
+            })
+        };
         queues.send_about(PEER, Some(QueueId(1)), huge.clone());
         assert_eq!(admitted(), [false, true]);
         queues.send_about(PEER, Some(QueueId(2)), huge);
@@ -535,10 +549,17 @@ mod tests {
                 PEER,
                 QueueId(1),
                 ConsumerId(id),
-                Some(DeliveryHold::All)
+                DeliveryHold::All,
+                true
             ));
         }
-        assert!(queues.admits_deliveries(PEER, QueueId(1), ConsumerId(3), None));
+        assert!(queues.admits_deliveries(
+            PEER,
+            QueueId(1),
+            ConsumerId(3),
+            DeliveryHold::AllSizes,
+            false
+        ));
         assert_eq!(queues.next_sender(), None);
         queues.hold_deliveries(PEER, DeliveryHold::Off);
         let resumed = Vec::from_iter(std::iter::from_fn(|| queues.next_sender()));
@@ -552,7 +573,7 @@ mod tests {
         queues.set_memory(&memory);
         queues.open(PEER);
         queues.hold_deliveries(PEER, DeliveryHold::Behind);
-        let admits = |least| queues.admits_deliveries(PEER, QueueId(1), ConsumerId(1), Some(least));
+        let admits = |least| queues.admits_deliveries(PEER, QueueId(1), ConsumerId(1), least, true);
         assert!(!admits(DeliveryHold::Behind));
         assert!(admits(DeliveryHold::All));
         let reply = ProxyEvent::Reply { token: "a".into(), block: vec![0; 1 << 20].into() };

@@ -200,7 +200,10 @@ fn calls() -> Vec<ProxyCall> {
     let (queue, consumer) = (QUEUE, CONSUMER);
     let probes = variants![Probe::None, Probe::Echo, Probe::Drain];
     let flow = |probe| C::Flow { consumer, flow: Flow { number: 1, credit: 2, probe }, n_seen: 3 };
-    let holds = variants![DeliveryHold::Off, DeliveryHold::Behind, DeliveryHold::All];
+    let holds = variants![
+        DeliveryHold::Off, DeliveryHold::Behind, DeliveryHold::All;
+        unreleased: DeliveryHold::AllSizes
+    ];
     let awaits = Some((Epoch(4), OpIndex(5)));
     let producer = ProducerId { incarnation: Incarnation(13), channel: 14 };
     let look_up = |lookup| C::Lookup { id: LOOKUP, queue, lookup, awaits };

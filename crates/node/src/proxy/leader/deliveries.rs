@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::proxy::{DeliveryBatch, ProxyEvent};
 use leveret_engine::{
@@ -17,7 +18,7 @@ use crate::executor::QueueExecutor;
 use crate::proxy::packing::pack;
 use crate::proxy::settlements::requeued;
 use crate::remote::RemoteClients;
-use crate::state::{NodeState, Peers, Turn, node_of_id, weight};
+use crate::state::{NodeState, Peers, Turn, node_of_id, weight, window_step_bytes};
 
 /// Takes messages for remote consumers and sends them to their nodes.
 pub(crate) struct DeliverySender {
@@ -72,12 +73,7 @@ impl DeliverySender {
         let mut more = true;
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
-                let Some(room) = self.remote.consumers().room(consumer) else { return false };
-                let stopped_by = self.least_hold(queue, consumer);
-                if !self.peers.send_queues().admits_deliveries(node, cell.id, consumer, stopped_by)
-                {
-                    return false;
-                }
+                let Some(room) = self.admit_pass(queue, consumer) else { return false };
                 let bytes =
                     u32::try_from(room).unwrap_or(u32::MAX).min(Limits::get().delivery_pass_bytes);
                 let budget = Budget { records: Limits::get().delivery_pass_records, bytes };
@@ -92,13 +88,32 @@ impl DeliverySender {
         }
     }
 
-    /// Returns the least hold that stops the deliveries to a consumer, if any does.
-    fn least_hold(&self, queue: &Queue, consumer: ConsumerId) -> Option<DeliveryHold> {
-        if !has_large_messages(queue) {
-            return None;
+    /// Returns how many bytes a consumer may get now, or `None` if it has to wait.
+    fn admit_pass(&self, queue: &Queue, consumer: ConsumerId) -> Option<u64> {
+        let node = node_of_id(consumer.0);
+        let send_queues = self.peers.send_queues();
+        let mut room = self.remote.consumers().room(consumer)?;
+        let are_large = has_large_messages(queue);
+        let mut stopped_by = if are_large { DeliveryHold::All } else { DeliveryHold::AllSizes };
+        if send_queues.has_hold(node) {
+            let step_bytes = self.longest_window_step();
+            room = room.min(step_bytes);
+            if self.remote.consumers().note_if_behind(consumer, step_bytes) {
+                stopped_by = DeliveryHold::Behind;
+            }
         }
-        let is_behind = self.remote.consumers().note_if_behind(consumer);
-        Some(if is_behind { DeliveryHold::Behind } else { DeliveryHold::All })
+        send_queues
+            .admits_deliveries(node, queue.id(), consumer, stopped_by, are_large)
+            .then_some(room)
+    }
+
+    /// Returns the largest [`window_step_bytes`] of any release that can be in the cluster.
+    fn longest_window_step(&self) -> u64 {
+        if self.peers.is_cluster_at(FeatureLevel::V4) {
+            window_step_bytes()
+        } else {
+            Limits::get().consumer_window_bytes / 2
+        }
     }
 
     /// Sends deliveries to their origin node. The caller holds the queue's lock, so they arrive in

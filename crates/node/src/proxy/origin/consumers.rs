@@ -23,7 +23,8 @@ use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{Followed, ProxyTable, QueueProxy};
 use crate::remote::RemoteClients;
 use crate::state::{
-    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Turn, ranges_of, row,
+    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Turn, UnreadCharge,
+    ranges_of, row,
 };
 
 /// Serves the local consumers of queues that another node leads.
@@ -186,9 +187,10 @@ impl ProxyConsumers {
         &self,
         from: NodeId,
         queue: QueueId,
-        id: ConsumerId,
         delivery: Delivery,
+        charge: UnreadCharge,
     ) {
+        let id = delivery.consumer;
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let Some(consumer) =
             self.proxies.consumer(queue, id).filter(|existing| !existing.is_cancelled())
@@ -207,7 +209,7 @@ impl ProxyConsumers {
                 ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
             );
         };
-        let arrived = consumer.arrived(from, delivery);
+        let arrived = consumer.arrived(from, delivery, charge);
         if arrived.is_new {
             let source = Source::Proxy(Arc::clone(&consumer));
             consumer.handle.mailbox.ready(Ready { source, consumer: id });
@@ -216,6 +218,9 @@ impl ProxyConsumers {
             let settled = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
             self.peers.send_request(from, ProxyRequest::Settle { queue, settles: vec![settled] });
             consumer.resend_flow(&self.peers);
+        }
+        if let Some(bytes) = arrived.room {
+            self.peers.send_request(from, ProxyRequest::Room { queue, consumer: id, bytes });
         }
     }
 

@@ -1,0 +1,209 @@
+//! Bounds the messages that leaders have delivered to this node and its clients have not read. The
+//! consumers' windows alone do not: they add up, and each admits one message of any size.
+//!
+//! Above a share of the memory budget, each leader that sends a further message is asked to hold
+//! the deliveries to the consumers that are behind. Large bodies and all other bytes each have a
+//! second bound, above which it holds them for all consumers. Only the clients' reading or closing
+//! ends that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
+use leveret_engine::{Block, Corrupt, Delivery};
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits, UNCOUNTED_BYTES_MAX, untracked_bytes};
+use parking_lot::Mutex;
+
+use crate::state::{Peers, unpack_received};
+
+/// The divisor of the memory budget that gives the first bound.
+const UNREAD_SHARE: usize = 3;
+
+/// The second bound of large bodies, in messages of the largest size that needs no turn.
+const UNREAD_LARGEST_MAX: usize = 3;
+
+/// The second bound of all other bytes, as a multiple of the memory budget.
+const UNREAD_SMALL_TIMES_MAX: usize = 2;
+
+/// Stops and resumes the deliveries from other nodes.
+pub(crate) struct DeliveryGate {
+    peers: Arc<Peers>,
+    memory: Arc<MemoryBudget>,
+    /// Frames are sent under this lock, which keeps them in order.
+    unread: Mutex<Unread>,
+}
+
+/// A part of a delivery, in bytes.
+#[derive(Clone, Copy)]
+enum Part {
+    LargeBody(usize),
+    /// All but the large bodies.
+    Rest(usize),
+}
+
+#[derive(Default)]
+struct Unread {
+    large_bytes: usize,
+    small_bytes: usize,
+    /// The leaders that were asked to hold their deliveries.
+    holding: BTreeSet<NodeId>,
+}
+
+impl Unread {
+    fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
+        let first_bound = limits.total / UNREAD_SHARE;
+        let large_max = limits.largest_without_turn().saturating_mul(UNREAD_LARGEST_MAX);
+        if self.large_bytes + self.small_bytes <= first_bound {
+            DeliveryHold::Off
+        } else if self.small_bytes > limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX) {
+            DeliveryHold::AllSizes
+        } else if self.large_bytes <= large_max.max(first_bound) {
+            DeliveryHold::Behind
+        } else {
+            DeliveryHold::All
+        }
+    }
+
+    /// Counts a part, and returns what its leader must hold. The request is repeated, because a
+    /// leader forgets it when a connection closes.
+    fn add(&mut self, leader: NodeId, part: Part, limits: MemoryLimits) -> DeliveryHold {
+        match part {
+            Part::LargeBody(bytes) => self.large_bytes += bytes,
+            Part::Rest(bytes) => self.small_bytes += bytes,
+        }
+        let hold = self.hold(limits);
+        if hold != DeliveryHold::Off {
+            self.holding.insert(leader);
+        }
+        hold
+    }
+
+    /// Forgets a part, and returns the leaders that must be told the lower [`Self::hold`].
+    fn remove(&mut self, part: Part, limits: MemoryLimits) -> BTreeSet<NodeId> {
+        let before = self.hold(limits);
+        match part {
+            Part::LargeBody(bytes) => self.large_bytes -= bytes,
+            Part::Rest(bytes) => self.small_bytes -= bytes,
+        }
+        match self.hold(limits) {
+            DeliveryHold::Off => std::mem::take(&mut self.holding),
+            hold if hold < before => self.holding.clone(),
+            DeliveryHold::Behind | DeliveryHold::All | DeliveryHold::AllSizes => BTreeSet::new(),
+        }
+    }
+}
+
+impl DeliveryGate {
+    pub(crate) fn new(peers: &Arc<Peers>, memory: &Arc<MemoryBudget>) -> Arc<Self> {
+        Arc::new(Self {
+            peers: Arc::clone(peers),
+            memory: Arc::clone(memory),
+            unread: Mutex::default(),
+        })
+    }
+
+    /// Decodes the block of a delivery. Its large bodies count until they are dropped.
+    pub(crate) fn unpack(
+        self: &Arc<Self>,
+        leader: NodeId,
+        packed: &Arc<[u8]>,
+    ) -> Result<Block, Corrupt> {
+        let mut block = unpack_received(packed, &self.memory)?;
+        block.wrap_bodies(|body| {
+            if body.len() <= UNCOUNTED_BYTES_MAX {
+                return body;
+            }
+            let charge = self.charge(leader, Part::LargeBody(body.len()));
+            Bytes::from_owner(UnreadBody { body, _charge: charge })
+        });
+        Ok(block)
+    }
+
+    /// Counts the bytes of a delivery that [`Self::unpack`] does not.
+    pub(crate) fn charge_rest(self: &Arc<Self>, leader: NodeId, block: &Block) -> UnreadCharge {
+        let bytes = size_of::<Delivery>() + size_of::<Block>() + untracked_bytes(block);
+        self.charge(leader, Part::Rest(bytes))
+    }
+
+    fn charge(self: &Arc<Self>, leader: NodeId, part: Part) -> UnreadCharge {
+        let mut unread = self.unread.lock();
+        let hold = unread.add(leader, part, self.memory.limits());
+        if hold != DeliveryHold::Off {
+            self.request_hold(leader, hold);
+        }
+        UnreadCharge { part, gate: Arc::clone(self) }
+    }
+
+    /// Asks a leader for as much of a hold as the feature level has.
+    fn request_hold(&self, leader: NodeId, mut hold: DeliveryHold) {
+        if !self.peers.is_cluster_at(FeatureLevel::V4) {
+            hold = hold.min(DeliveryHold::All);
+        }
+        if self.peers.is_cluster_at(FeatureLevel::V3) {
+            self.peers.send_frame(leader, ProxyCall::HoldDeliveries { hold });
+        }
+    }
+}
+
+/// Counts a part of a delivery until it is dropped.
+pub(crate) struct UnreadCharge {
+    part: Part,
+    gate: Arc<DeliveryGate>,
+}
+
+impl Drop for UnreadCharge {
+    fn drop(&mut self) {
+        let limits = self.gate.memory.limits();
+        let mut unread = self.gate.unread.lock();
+        for leader in unread.remove(self.part, limits) {
+            self.gate.request_hold(leader, unread.hold(limits));
+        }
+    }
+}
+
+/// The owner of a counted body.
+struct UnreadBody {
+    body: Bytes,
+    _charge: UnreadCharge,
+}
+
+impl AsRef<[u8]> for UnreadBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_hold_more_above_each_bound_and_all_resume_below_it() {
+        let limits = MemoryLimits::new(100 * UNREAD_SHARE, 100);
+        let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
+        let mut unread = Unread::default();
+        assert_eq!(unread.add(NodeId(1), Part::LargeBody(100), limits), DeliveryHold::Off);
+        assert_eq!(unread.add(NodeId(2), Part::LargeBody(200), limits), DeliveryHold::Behind);
+        assert_eq!(unread.add(NodeId(3), Part::LargeBody(2), limits), DeliveryHold::All);
+        assert!(unread.remove(Part::LargeBody(1), limits).is_empty());
+        assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
+        assert_eq!(unread.hold(limits), DeliveryHold::Behind);
+        assert!(unread.remove(Part::LargeBody(199), limits).is_empty());
+        assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
+        assert!(unread.remove(Part::LargeBody(100), limits).is_empty());
+    }
+
+    #[test]
+    fn only_small_messages_stop_the_small_ones_of_consumers_that_keep_up() {
+        let limits = MemoryLimits::new(300, 100);
+        let mut unread = Unread::default();
+        let mut add = |part| unread.add(NodeId(1), part, limits);
+        assert_eq!(add(Part::Rest(300 * UNREAD_SMALL_TIMES_MAX)), DeliveryHold::Behind);
+        assert_eq!(add(Part::LargeBody(10_000)), DeliveryHold::All);
+        assert_eq!(add(Part::Rest(1)), DeliveryHold::AllSizes);
+        assert_eq!(unread.remove(Part::Rest(1), limits).len(), 1);
+    }
+}
