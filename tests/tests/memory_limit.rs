@@ -220,6 +220,41 @@ fn shovel_largest_messages(n_nodes: usize, from: impl Fn(&str) -> Value) {
 }
 
 #[test]
+fn many_stalled_shovels_leave_room_for_a_healthy_one() {
+    let Some(source) = Nodes::start(1, 4 * SMALL_LIMIT) else { return };
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let mut sender = Client::connect(source.brokers()[0]);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    sender.confirms(1);
+    let full = json!({
+        "durable": true,
+        "arguments": {"x-max-length": 1, "x-overflow": "reject-publish"},
+    });
+    assert_eq!(nodes.http().request("PUT", "/api/queues/%2f/full", &full.to_string()).0, 201);
+    client.declare_durable(1, "healthy", arguments([]));
+    let mut shovel = |from: &str, to: &str| {
+        sender.declare_durable(1, from, arguments([]));
+        for _ in 0..12 {
+            sender.publish_confirmed(1, &Outgoing::new("", from, vec![7; 250 * KIB]));
+        }
+        let definition = json!({"value": {
+            "src-uri": format!("amqp://guest:guest@{}", source.first().amqp),
+            "src-queue": from,
+            "dest-uri": "amqp://",
+            "dest-queue": to,
+        }});
+        let path = format!("/api/parameters/shovel/%2f/{from}");
+        assert_eq!(nodes.http().request("PUT", &path, &definition.to_string()).0, 201);
+    };
+    for n in 0..90 {
+        shovel(&format!("q{n}"), "full");
+    }
+    shovel("healthy", "healthy");
+    await_lengths(&mut client, &["healthy".to_owned()], 12);
+    nodes.check_peaks();
+}
+
+#[test]
 fn unread_downloads_of_a_large_message_delay_no_other_on_any_node() {
     let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
     let mut client = Client::connect(nodes.brokers()[0]);

@@ -58,6 +58,18 @@ impl ReadBuffer {
         &mut self.bytes[self.end..]
     }
 
+    /// Frees the space that the unread bytes do not need, down to `capacity`.
+    #[doc(hidden)]
+    pub fn shrink(&mut self, capacity: usize) {
+        let unread = self.unread();
+        let capacity = unread.len().next_power_of_two().max(capacity);
+        if capacity < self.bytes.len() {
+            let mut bytes = vec![0; capacity];
+            bytes[..unread.len()].copy_from_slice(unread);
+            *self = Self { bytes, start: 0, end: unread.len() };
+        }
+    }
+
     /// Adds the first `n` bytes of [`Self::spare`] to the unread ones.
     #[doc(hidden)]
     #[inline]

@@ -15,7 +15,7 @@ use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::{BoxFuture, LinkId, LinkKind};
 use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
-use leveret_frontend::memory::{Holder, MemoryUse, Reservation};
+use leveret_frontend::memory::{Holder, MemoryBudget, MemoryUse, Reservation};
 use leveret_links::plan::SHOVEL;
 use leveret_links::{Host, Identity, LinkError, LocalSession, Services};
 use leveret_node::{DemandWatch, Endpoints, Node};
@@ -35,6 +35,8 @@ pub(super) struct LocalBroker {
     pub(super) config: watch::Receiver<Arc<Config>>,
     view: Arc<ProcessView>,
     sockets: LinkSockets,
+    /// Counts the unconfirmed messages of all links.
+    windows: Arc<MemoryBudget>,
     /// Whether plain AMQP is served on a loopback address.
     listens_on_loopback: bool,
     n_connections: AtomicU64,
@@ -58,6 +60,7 @@ impl LocalBroker {
             config,
             view: Arc::clone(view),
             sockets: LinkSockets::new(slots),
+            windows: Arc::default(),
             listens_on_loopback: amqp
                 .any(|(_, at)| at.ip().is_loopback() || at.ip().is_unspecified()),
             n_connections: AtomicU64::new(0),
@@ -267,6 +270,10 @@ impl Services for LinkHost {
 
     fn window_bytes(&self) -> usize {
         self.broker.node.memory().limits().total / WINDOW_SHARE
+    }
+
+    fn windows(&self) -> Arc<MemoryBudget> {
+        Arc::clone(&self.broker.windows)
     }
 
     fn message_bytes_max(&self) -> usize {

@@ -545,6 +545,13 @@ impl Connection {
         self.end.is_flushed()
     }
 
+    /// Frees the unused parts of a stream's buffers.
+    pub(crate) fn shrink_buffers(&mut self) {
+        if let Some(wire) = self.end.wire() {
+            wire.shrink_buffers();
+        }
+    }
+
     /// Returns whether frames can still be sent on [`DATA_CHANNEL`].
     pub(crate) fn is_usable(&self) -> bool {
         !self.is_broken && self.control.is_open(DATA_CHANNEL)

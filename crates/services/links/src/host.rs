@@ -101,6 +101,10 @@ pub trait Services: Send + Sync {
     fn window_bytes(&self) -> usize {
         usize::MAX
     }
+    /// Returns the count of the unconfirmed messages of all links of the node.
+    fn windows(&self) -> Arc<leveret_frontend::memory::MemoryBudget> {
+        Arc::default()
+    }
     /// Returns the size of the largest message that the node's memory allows.
     fn message_bytes_max(&self) -> usize {
         usize::MAX

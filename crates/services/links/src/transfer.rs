@@ -16,6 +16,7 @@ mod publisher;
 pub(crate) mod rewrite;
 mod room;
 mod session;
+mod share;
 pub(crate) mod stream;
 mod unroutable;
 mod window;

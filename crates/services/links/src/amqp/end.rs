@@ -109,7 +109,7 @@ impl End {
         }
     }
 
-    fn wire(&mut self) -> Option<&mut Wire> {
+    pub(super) fn wire(&mut self) -> Option<&mut Wire> {
         match self {
             Self::Remote(wire) => Some(wire),
             Self::Local(_) => None,

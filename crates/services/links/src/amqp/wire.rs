@@ -146,6 +146,14 @@ impl Wire {
         (&mut self.input, &mut self.output)
     }
 
+    /// Frees the unused parts of the buffers, which grow again under load.
+    pub(super) fn shrink_buffers(&mut self) {
+        if self.output.is_empty() {
+            self.output = BytesMut::new();
+        }
+        self.input.shrink(READ_BYTES_MIN);
+    }
+
     pub(super) fn is_flushed(&self) -> bool {
         self.output.is_empty() && !self.needs_flush
     }

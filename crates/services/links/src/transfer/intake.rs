@@ -130,10 +130,22 @@ impl<'a> Intake<'a> {
             .map_or_else(|| !window.is_full(), |tags| tags.len() < WINDOW_MESSAGES_MAX)
     }
 
-    /// Starts shedding, except for a stream, which does not deliver a requeued message again.
+    /// Starts shedding, unless the source may be a stream, which does not deliver a requeued
+    /// message again.
     pub(super) fn start_shedding(&mut self) {
-        if !self.is_stream() {
+        if self.is_stream == Some(false) {
             self.shed.get_or_insert_default();
+        }
+    }
+
+    /// While shedding, also discards the message that had partly arrived before.
+    pub(super) fn shed_announced(&mut self) {
+        if let Some(message) = self.announced()
+            && let Some(tags) = &mut self.shed
+        {
+            tags.push(message.tag);
+            self.fate = Fate::Left;
+            self.chunk = BytesMut::new();
         }
     }
 
@@ -193,6 +205,7 @@ impl<'a> Intake<'a> {
         let rest = n_bytes_left.checked_sub(piece.len());
         let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
         if matches!(self.fate, Fate::Stored(_)) {
+            self.chunk.reserve(n_bytes_left);
             self.chunk.extend_from_slice(piece);
         }
         self.expect_body(rest, window);
@@ -262,7 +275,10 @@ impl<'a> Intake<'a> {
             )));
         }
         let n_bytes = self.sections.len() + address.len() + properties.len() + body_bytes;
-        if self.chunk.capacity() < n_bytes {
+        if body_bytes > CHUNK_BYTES {
+            // The body may have to wait, so its first piece allocates it.
+            self.chunk = BytesMut::with_capacity(n_bytes - body_bytes);
+        } else if self.chunk.capacity() < n_bytes {
             let is_small = n_bytes <= CHUNK_BYTES / 4;
             self.chunk = BytesMut::with_capacity(if is_small { CHUNK_BYTES } else { n_bytes });
         }

@@ -6,7 +6,7 @@ use leveret_frontend::memory::{Admission, Reservation};
 
 use crate::Host;
 
-/// The size above which a body waits for memory. The link's window bounds the smaller ones.
+/// The size above which a body waits for memory. The links' windows bound the smaller ones.
 const LARGE_BYTES: usize = 1 << 20;
 
 /// The ticks of a transfer for which it keeps granted memory. Other publishers must not wait for

@@ -17,6 +17,7 @@ use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::room::{Announced, Room};
+use super::share::Share;
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Progress, Rewrite, Transfer, Unroutable};
 use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request};
@@ -84,6 +85,7 @@ pub(super) struct TransferSession<'a> {
     stored: Option<watch::Receiver<u64>>,
     intake: Intake<'a>,
     room: Room,
+    share: Share,
     window: Window,
     publisher: Publisher,
     unroutable: Option<Unroutable>,
@@ -117,6 +119,7 @@ impl<'a> TransferSession<'a> {
     ) -> Self {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
         let window_bytes = link.host.services().map(crate::host::Services::window_bytes);
+        let windows = link.host.services().map(crate::host::Services::windows).unwrap_or_default();
         Self {
             link,
             outage: Outage::new(link, redial),
@@ -131,6 +134,7 @@ impl<'a> TransferSession<'a> {
                 settings.progress.may_be_stream(),
             ),
             room: Room::default(),
+            share: Share::new(windows, &link.id.vhost, window_bytes.unwrap_or(usize::MAX)),
             window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
@@ -247,6 +251,8 @@ impl<'a> TransferSession<'a> {
             !self.has_source_failed && self.intake.has_room(&self.window) && self.poll_memory(cx);
         if is_reading {
             self.n_suspended_ticks = 0;
+            self.share.begin(self.announced());
+            self.count_share();
         }
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let intake = &mut self.intake;
@@ -269,11 +275,25 @@ impl<'a> TransferSession<'a> {
 
     /// Returns whether the node has memory for the message that is arriving.
     fn poll_memory(&mut self, cx: &Context<'_>) -> bool {
+        let mut has_share = self.share.allows(self.window.n_pending(), self.announced());
+        if !has_share {
+            self.intake.shed_announced();
+            has_share = self.intake.is_shedding();
+            // Other links do not wake this one when they make room.
+            self.tick.get_or_insert_with(|| Box::pin(sleep(TICK)));
+        }
         if self.ending.is_some() {
-            return true;
+            return has_share;
         }
         let is_blocked = self.destination.as_ref().is_none_or(|it| it.blocked_reason().is_some());
-        self.room.poll_admit(self.announced(), is_blocked, &*self.link.host, cx)
+        // A link that cannot read must leave the budget's line.
+        self.room.poll_admit(self.announced(), is_blocked || !has_share, &*self.link.host, cx)
+            && has_share
+    }
+
+    fn count_share(&mut self) {
+        let unsent_bytes = self.destination.as_ref().map_or(0, Connection::unsent_bytes);
+        self.share.count(self.window.pending_bytes() + unsent_bytes, self.announced());
     }
 
     /// Returns the message that is arriving. The room for one of unknown size doubles as it grows.
@@ -354,8 +374,16 @@ impl<'a> TransferSession<'a> {
         }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let n_received = self.window.n_received();
+        if n_received == self.n_received_at_tick || self.window.n_pending() == 0 {
+            self.source.shrink_buffers();
+            if let Some(destination) = &mut self.destination {
+                destination.shrink_buffers();
+            }
+        }
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
             && !self.is_receiving()
+            && !self.intake.is_shedding()
+            && !self.share.is_full()
             && self.window.n_pending() == 0;
         if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
             return;
@@ -393,7 +421,11 @@ impl<'a> TransferSession<'a> {
         }
         if let Some(destination) = &mut self.destination {
             self.publisher.publish(&mut self.window, destination);
+            if self.share.is_crowded() {
+                destination.shrink_buffers();
+            }
         }
+        self.count_share();
         if self.source.is_usable() {
             // If this node fails, only the consumer tells its successor that the queue is not
             // empty.
@@ -408,7 +440,8 @@ impl<'a> TransferSession<'a> {
                 // A new consumer has a whole prefetch count, on top of the pending messages.
                 self.consumer.start(n_received, &mut self.source);
             }
-            if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
+            let is_drained = self.window.n_pending() == 0 && !self.intake.is_busy();
+            if self.intake.is_shedding() && is_drained && !self.share.is_full() {
                 self.intake.stop_shedding(&mut self.source);
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;
@@ -422,6 +455,7 @@ impl<'a> TransferSession<'a> {
         }
         let needs_tick = self.window.n_pending() > 0
             || self.is_receiving()
+            || self.intake.is_shedding()
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()

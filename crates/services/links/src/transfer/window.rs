@@ -263,6 +263,10 @@ impl Window {
         self.entries.front().map_or(Some(after_last), |entry| entry.stream_offset)
     }
 
+    pub(super) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.pending_bytes >= self.bytes_max.unwrap_or(WINDOW_BYTES_MAX)
             || self.is_full_of_entries()
