@@ -96,8 +96,13 @@ impl Bench {
         let mut out = Vec::new();
         self.queue.log_mut().raise_format(crate::format::QueueFormat::V4);
         self.queue.take(ConsumerId(id), ALL, self.now, &mut out, &mut self.fx);
-        assert!(out.iter().all(|it| it.redelivered && it.n == 1));
-        out.iter().map(|it| (it.first_seq.index(), it.returns.all)).collect()
+        assert!(out.iter().all(|it| it.redelivered));
+        let mut repeats = Vec::new();
+        for delivery in out {
+            let offsets = (delivery.first_seq.index()..).take(delivery.n as usize);
+            repeats.extend(offsets.map(|offset| (offset, delivery.returns.all)));
+        }
+        repeats
     }
 
     pub(super) fn incidents(&mut self) -> Vec<&'static str> {

@@ -6,10 +6,11 @@ use crate::seq::RangeSet;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The most messages of a group whose returns are counted. Later ones are only marked.
+/// The most runs of a group whose returns are counted, and the most messages that one return
+/// counts. Later ones are only marked.
 const COUNTED_MAX: usize = 1024;
 
-/// The most counts, and the most runs of settled messages, that a group without members keeps.
+/// The most runs of equal counts, and of settled messages, that a group without members keeps.
 /// Later messages are repeated.
 const KEPT_MAX: usize = 8;
 
@@ -18,7 +19,15 @@ pub(in crate::queue) struct GroupProgress {
     settled: RangeSet,
     /// The offsets that a member has had without settling them.
     repeats: RangeSet,
-    returns: BTreeMap<u64, ReturnCounts>,
+    /// By first offset. The runs do not overlap.
+    returns: BTreeMap<u64, Run>,
+}
+
+/// Consecutive messages with the same counts.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    end: u64,
+    counts: ReturnCounts,
 }
 
 /// The state of a message in a group.
@@ -41,9 +50,9 @@ impl GroupProgress {
         if !is_repeat {
             return (end, MessageState::New);
         }
-        match self.returns.range(start..end).next() {
-            Some((at, counts)) if *at == start => (start + 1, MessageState::Repeat(*counts)),
-            Some((at, _)) => (*at, MessageState::Repeat(ReturnCounts::default())),
+        match self.runs_in(start..end).next() {
+            Some((run, counts)) if run.start == start => (run.end, MessageState::Repeat(counts)),
+            Some((run, _)) => (run.start, MessageState::Repeat(ReturnCounts::default())),
             None => (end, MessageState::Repeat(ReturnCounts::default())),
         }
     }
@@ -62,8 +71,16 @@ impl GroupProgress {
 
     /// Marks messages as repeats, and counts their return.
     pub(super) fn note_returned(&mut self, range: Range<u64>, cause: ReturnCause) {
-        for offset in range.clone().take(COUNTED_MAX) {
-            self.returns.entry(offset).or_default().count(cause);
+        let end = range.end.min(range.start + COUNTED_MAX as u64);
+        let mut at = range.start;
+        self.split_run(at);
+        self.split_run(end);
+        while at < end {
+            let gap_end = self.returns.range(at..end).next().map_or(end, |(start, _)| *start);
+            let gap = Run { end: gap_end, counts: ReturnCounts::default() };
+            let run = self.returns.entry(at).or_insert(gap);
+            run.counts.count(cause);
+            at = run.end;
         }
         self.keep_counts(COUNTED_MAX);
         self.mark_repeats(range);
@@ -76,9 +93,9 @@ impl GroupProgress {
     /// Returns the offsets in `range` that have failed more than `limit` times.
     pub(super) fn over_limit(&self, range: Range<u64>, limit: u32) -> RangeSet {
         let mut over = RangeSet::new();
-        for (&offset, counts) in self.returns.range(range) {
+        for (run, counts) in self.runs_in(range) {
             if counts.failed > limit {
-                over.insert(offset..offset + 1);
+                over.insert(run);
             }
         }
         over
@@ -92,6 +109,7 @@ impl GroupProgress {
 
     /// Shrinks to a fixed size, because no consumer's prefetch accounts for its memory any more.
     pub(super) fn shrink(&mut self) {
+        self.merge_runs();
         self.keep_counts(KEPT_MAX);
         let ends = [self.settled.last(), self.repeats.last()];
         let end = ends.into_iter().flatten().map(|run| run.end).max().unwrap_or(0);
@@ -108,7 +126,37 @@ impl GroupProgress {
 
     fn forget_repeats(&mut self, range: Range<u64>) {
         if self.repeats.remove(range.clone()) > 0 {
+            self.split_run(range.start);
+            self.split_run(range.end);
             self.returns.extract_if(range, |_, _| true).for_each(drop);
+        }
+    }
+
+    /// Returns the counted parts of `range`.
+    fn runs_in(&self, range: Range<u64>) -> impl Iterator<Item = (Range<u64>, ReturnCounts)> {
+        let before = self.returns.range(..range.start).next_back();
+        let runs = before.into_iter().chain(self.returns.range(range.clone()));
+        runs.map(move |(start, run)| (range.start.max(*start)..range.end.min(run.end), run.counts))
+            .filter(|(part, _)| !part.is_empty())
+    }
+
+    /// Ensures that no run has offsets on both sides of `at`.
+    fn split_run(&mut self, at: u64) {
+        if let Some((_, run)) = self.returns.range_mut(..at).next_back()
+            && run.end > at
+        {
+            let rest = *run;
+            run.end = at;
+            self.returns.insert(at, rest);
+        }
+    }
+
+    fn merge_runs(&mut self) {
+        for (start, run) in std::mem::take(&mut self.returns) {
+            match self.returns.values_mut().next_back() {
+                Some(last) if last.end == start && last.counts == run.counts => last.end = run.end,
+                _ => _ = self.returns.insert(start, run),
+            }
         }
     }
 
@@ -129,10 +177,30 @@ mod tests {
     #[test]
     fn only_the_oldest_returns_are_counted() {
         let mut progress = GroupProgress::default();
-        progress.note_returned(1..2000, ReturnCause::Failure);
+        (1..2000).for_each(|at| progress.note_returned(at..at + 1, ReturnCause::Failure));
         progress.note_returned(0..1, ReturnCause::Failure);
         let runs = [0, 1023, 1024, 2000].map(|from| progress.leading_run(from..3000));
         assert_eq!(runs, [(1, ONCE), (1024, ONCE), (2000, UNCOUNTED), (3000, MessageState::New)]);
+    }
+
+    #[test]
+    fn one_return_counts_only_its_oldest_messages() {
+        let mut progress = GroupProgress::default();
+        progress.note_returned(0..2000, ReturnCause::Failure);
+        let runs = [5, 1024].map(|from| progress.leading_run(from..3000));
+        assert_eq!(runs, [(1024, ONCE), (2000, UNCOUNTED)]);
+    }
+
+    #[test]
+    fn counts_of_a_whole_prefetch_outlast_the_only_member() {
+        let mut progress = GroupProgress::default();
+        (10..100).for_each(|at| progress.note_returned(at..at + 1, ReturnCause::Failure));
+        progress.shrink();
+        progress.note_settled(40..41);
+        progress.note_returned(0..40, ReturnCause::Failure);
+        progress.note_returned(50..120, ReturnCause::Failure);
+        assert_eq!(Vec::from_iter(progress.over_limit(20..200, 1).iter()), [20..40, 50..100]);
+        assert_eq!(progress.leading_run(41..200), (50, ONCE));
     }
 
     #[test]
