@@ -338,7 +338,10 @@ impl Wire for Stomp {
 
     #[inline]
     fn incomplete_input(&self, inbox: &[u8], _halt: Halt) -> IncompleteInput {
-        IncompleteInput::one(inbox.len(), self.splitter.announced_len())
+        // The inbox of a halted connection may hold further frames.
+        let largest = self.splitter.known_len();
+        let missing = largest.saturating_sub(inbox.len());
+        IncompleteInput { buffered: inbox.len(), missing, largest }
     }
 
     fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>) {

@@ -196,9 +196,14 @@ impl Splitter {
         len.unwrap_or(0)
     }
 
+    /// Returns the size that the incomplete frame is known to have at least.
+    pub(crate) fn known_len(&self) -> usize {
+        self.announced_len().max(self.n_scanned)
+    }
+
     /// Returns whether the incomplete frame has its headers, and is not known to exceed `bytes`.
     pub(crate) fn is_in_body_within(&self, bytes: usize) -> bool {
-        self.head.is_some() && self.announced_len().max(self.n_scanned) <= bytes
+        self.head.is_some() && self.known_len() <= bytes
     }
 
     fn find_head(&mut self, input: &[u8], version: Option<Version>) -> Outcome<Option<Head>> {

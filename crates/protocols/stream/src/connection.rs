@@ -263,8 +263,12 @@ impl Wire for Stream {
         if self.session().is_some_and(|session| session.publishers.intake.waits_for_memory()) {
             return IncompleteInput::default();
         }
-        let announced = if halt == Halt::NeedsInput { announced_len(inbox) } else { None };
-        IncompleteInput::one(inbox.len(), announced.unwrap_or(0))
+        let announced = announced_len(inbox).unwrap_or(0);
+        if halt == Halt::NeedsInput {
+            return IncompleteInput::one(inbox.len(), announced);
+        }
+        // Further frames may follow the first, whose size may not have been checked yet.
+        IncompleteInput { buffered: inbox.len(), missing: 0, largest: announced.min(inbox.len()) }
     }
 
     fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>) {

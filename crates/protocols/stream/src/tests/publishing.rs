@@ -228,6 +228,18 @@ fn padded_batch(codec: u8) -> Fields {
 }
 
 #[test]
+fn frames_that_an_alarm_holds_back_do_not_count_as_one_message() {
+    let mut world = World::default();
+    let client = with_stream(&mut world, "");
+    world.node.post(client, Event::Alarm(Some("low on disk".into())));
+    world.pass(0);
+    let frame = publish(1, [(1, fields().bytes(b"a"))]);
+    world.send(client, &frame.repeat(3));
+    let input = world.connection(client).incomplete_input();
+    assert_eq!((input.buffered, input.largest), (3 * frame.len(), frame.len()));
+}
+
+#[test]
 fn alarm_blocks_a_connection_only_at_its_next_publish() {
     let mut world = World::default();
     let client = with_stream(&mut world, "");
