@@ -125,6 +125,8 @@ impl IncompleteInput {
 pub struct MemoryBudget {
     total: AtomicUsize,
     by_use: [AtomicUsize; 6],
+    /// See [`Self::set_pinned_log_bytes`].
+    pinned_log_bytes: AtomicUsize,
     limit: AtomicUsize,
     overdraft: AtomicUsize,
     huge: AtomicUsize,
@@ -142,6 +144,7 @@ impl Default for MemoryBudget {
         Self {
             total: AtomicUsize::new(0),
             by_use: Default::default(),
+            pinned_log_bytes: AtomicUsize::new(0),
             limit: AtomicUsize::new(MemoryLimits::NONE.total),
             overdraft: AtomicUsize::new(MemoryLimits::NONE.overdraft),
             huge: AtomicUsize::new(MemoryLimits::NONE.huge),
@@ -183,6 +186,20 @@ impl MemoryBudget {
     #[must_use]
     pub fn used_for(&self, purpose: MemoryUse) -> usize {
         self.by_use[purpose as usize].load(Ordering::Relaxed)
+    }
+
+    /// Records the size of the logs of unavailable queues, which neither grow nor shrink.
+    #[doc(hidden)]
+    pub fn set_pinned_log_bytes(&self, bytes: usize) {
+        self.pinned_log_bytes.store(bytes, Ordering::SeqCst);
+        self.wake_admissible();
+    }
+
+    /// Returns that size, or that of all logs if they have become smaller.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned_log_bytes(&self) -> usize {
+        self.pinned_log_bytes.load(Ordering::SeqCst).min(self.used_for(MemoryUse::Logs))
     }
 
     /// Returns whether one use takes more than the `n`th part of the limit.
@@ -305,6 +322,7 @@ impl MemoryBudget {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
             reads: self.used_for(MemoryUse::Reads),
+            pinned: self.pinned_log_bytes(),
             limits: self.limits(),
         }
     }

@@ -62,6 +62,8 @@ pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) uploads: usize,
     pub(super) reads: usize,
+    /// The logs of unavailable queues.
+    pub(super) pinned: usize,
     pub(super) limits: MemoryLimits,
 }
 
@@ -83,8 +85,10 @@ impl Usage {
 
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
+    /// Waiting does not free pinned logs either, so up to one limit of them is left out.
     fn allows_overdraft(self) -> bool {
-        let others = self.total.saturating_sub(self.uploads);
+        let pinned = self.pinned.min(self.limits.total);
+        let others = self.total.saturating_sub(self.uploads + pinned);
         self.has_room(0) || others <= self.at_rest()
     }
 

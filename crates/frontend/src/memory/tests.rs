@@ -114,6 +114,25 @@ fn shrunk_reservation_gives_up_the_overdraft_and_keeps_its_place() {
 }
 
 #[test]
+fn uploads_pass_pinned_logs_one_at_a_time_and_within_a_bound() {
+    let budget = budget();
+    let mut logs = budget.charge(MemoryUse::Logs, 600 * KIB);
+    let mut bodies = budget.charge(MemoryUse::Messages, 600 * KIB);
+    let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
+    assert_eq!(first.ask(100), Waiting);
+    budget.set_pinned_log_bytes(logs.bytes());
+    assert!(first.is_woken());
+    assert_eq!([first.ask(100), second.ask(100)], [Granted, Waiting]);
+    drop(first);
+    logs.resize(1200 * KIB);
+    budget.set_pinned_log_bytes(logs.bytes());
+    assert_eq!(second.ask(100), Waiting, "only one limit is left out");
+    drop(logs);
+    bodies.resize(1200 * KIB);
+    assert_eq!(second.ask(100), Waiting, "freed logs are not pinned");
+}
+
+#[test]
 fn reads_from_disk_have_a_share_that_others_cannot_hold() {
     let budget = budget();
     let _unconfirmed = budget.charge(MemoryUse::Messages, 1400 * KIB);

@@ -52,8 +52,6 @@ pub(crate) struct QueueMemory {
     n_checks: AtomicUsize,
     /// Memory checks that found a member's budget exhausted, and its logs larger than the window.
     n_short_checks: AtomicUsize,
-    /// The size of the logs of unavailable queues, which neither grow nor shrink.
-    pinned_log_bytes: AtomicUsize,
     /// Memory checks since paging last freed anything.
     n_fruitless_checks: AtomicUsize,
     /// Whether the last memory check has found too much, and so has requested paging.
@@ -74,7 +72,6 @@ impl QueueMemory {
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
-            pinned_log_bytes: AtomicUsize::default(),
             n_fruitless_checks: AtomicUsize::default(),
             had_excess: AtomicBool::default(),
         })
@@ -162,7 +159,7 @@ impl QueueMemory {
     fn is_at_rest(&self, queued: usize) -> bool {
         let budget = self.state.memory();
         let resting = self.window.lock().bytes_max() + budget.limits().total / RESTING_SHARE;
-        let pinned = self.pinned_log_bytes.load(Ordering::Relaxed);
+        let pinned = budget.pinned_log_bytes();
         budget.used_for(MemoryUse::Logs).saturating_sub(pinned) + queued <= resting
     }
 
@@ -207,7 +204,7 @@ impl QueueMemory {
                 }
             }
         }
-        self.pinned_log_bytes.store(pinned, Ordering::Relaxed);
+        self.state.memory().set_pinned_log_bytes(pinned);
     }
 
     /// Measures the queues that have changed, or all of them if `limit` has, and returns the total.

@@ -1,9 +1,12 @@
 //! Tests that large publishes enter the replication logs only as far as all replicas have room.
 
-use leveret_engine::QueueId;
+use std::task::Waker;
+
+use leveret_cluster::metadata::NodeRole;
+use leveret_engine::{QueueId, Table};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
-use leveret_frontend::memory::{MemoryLimits, MemoryUse};
+use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
 
 use super::{text, wait_in_sync};
 use crate::testing::{Client, World};
@@ -81,6 +84,30 @@ fn nodes_that_are_full_of_their_own_uploads_do_not_wait_for_each_other() {
     let _uploads = [0, 1, 2].map(fill);
     let mut clients = Vec::from_iter((0..3).flat_map(|at| publishers(&world, at, queues[at])));
     assert_eq!(n_confirmed(&mut world, &mut clients), 24);
+}
+
+#[test]
+fn log_of_an_unavailable_queue_does_not_keep_uploads_waiting() {
+    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
+    let mut arguments = Table::default();
+    arguments.insert("x-queue-type", "quorum");
+    arguments.insert("x-quorum-initial-group-size", 2);
+    let queue = world.declare_as(0, "q", arguments);
+    let mut client = Client::new(world.node(0).unwrap(), world.time());
+    client.publish(queue, &[&"m".repeat(BUDGET_BYTES / 3)]);
+    world.crash(1, 0);
+    world.pump();
+    world.run_for(5_000);
+
+    let node = world.node(0).unwrap();
+    let memory = node.memory();
+    assert!(memory.used_for(MemoryUse::Logs) >= BUDGET_BYTES / 3);
+    node.set_memory_limits(MemoryLimits::new(memory.used() - 1, BUDGET_BYTES));
+    node.commit().checkpoints().set_window(SHARE_BYTES as u64);
+    let mut upload = memory.reservation(MemoryUse::Uploads, None);
+    assert_eq!(upload.grow_to(SHARE_BYTES, Waker::noop()), Admission::Waiting);
+    node.limit_memory(SHARE_BYTES);
+    assert_eq!(upload.grow_to(SHARE_BYTES, Waker::noop()), Admission::Granted);
 }
 
 #[test]
