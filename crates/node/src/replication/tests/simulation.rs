@@ -171,6 +171,22 @@ fn reads_of_an_unavailable_stream_leave_room_for_other_queues() {
 }
 
 #[test]
+fn log_of_a_queue_without_a_leader_leaves_room_for_other_queues() {
+    let case = "1798911001228:Bodies,ChangeMembers,DeduplicationExchange,Isolate,Linger,\
+                MessageTtls,MirroredAllQueue,MoreNodes,QuorumQueue,ReplaceNode,SmallBudget,\
+                SmallLimits,SmallWindow,Transactions,WipeDisk,Witness:\
+                10,14,18,19,21,24,26,31,32,35,40,58,69,102,105,126,128";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
+fn stomp_frames_behind_a_large_one_survive_an_alarm() {
+    let case = "1798921000691:Alarm,Burst,DirectExchange,LargeMessages,SmallBudget,Stomp,\
+                StreamQueue,TransientMessages:0,5,6";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn commits_to_a_fan_out_stay_within_the_memory() {
     for case in [
         "1798830004458:Bodies,Burst,DamageChunks,FanoutExchange,LargeMessages,Purge,SlowDisk,\
