@@ -119,39 +119,37 @@ impl SettleForwarder {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        let is_settled = self.executor.with_queue(cell, turn, |queue, fx| {
+        self.executor.with_queue(cell, turn, |queue, fx| {
             if self.peers.membership().is_some() {
                 return self.settle_in_cluster((cell, queue), settles, now, fx);
             }
             self.annotate_if_leader(queue, settles, now, fx);
             queue.settle(settles, now, fx);
-            true
         });
-        if !is_settled {
-            let leader = match self.peers.leader_of(cell.id) {
-                // The local replica has stepped down, and the metadata names no successor yet.
-                Leads::Here => Leads::Nobody,
-                leader => leader,
-            };
-            self.settle_at(leader, &self.proxies.get_or_create(cell.id), settles);
-        }
     }
 
-    /// Settles messages if the local replica leads, and returns whether it does. Under the queue's
+    /// Settles messages if the local replica leads, and passes them on otherwise. Under the queue's
     /// lock each unacked message is known either to the queue or to its proxy, so a settlement
-    /// cannot miss one that passes between them.
+    /// cannot miss one that passes between them. Nor can the replica take over meanwhile.
     fn settle_in_cluster(
         &self,
         (cell, queue): (&QueueCell, &mut Queue),
         settles: &[Settle],
         now: Timestamp,
         fx: &mut Effects,
-    ) -> bool {
+    ) {
         if let Some(driver) = cell.replica.lock().as_mut() {
             settles.iter().for_each(|settle| driver.forget_local_unacked(row(settle.range)));
         }
-        if !queue.is_leader() || !self.peers.leads(cell.id) {
-            return false;
+        let leads = self.peers.leader_of(cell.id);
+        if !queue.is_leader() || leads != Leads::Here {
+            let proxy = self.proxies.get_or_create(cell.id);
+            self.settle_at(leads, &proxy, settles);
+            if leads == Leads::Here {
+                // They wait for a resync, and the replica may take over without a change of route.
+                proxy.state.lock().followed.detach();
+            }
+            return;
         }
         self.annotate_if_leader(queue, settles, now, fx);
         let split = self.proxies.get(cell.id).and_then(|proxy| {
@@ -160,11 +158,10 @@ impl SettleForwarder {
         });
         let Some((present, earlier)) = split else {
             queue.settle(settles, now, fx);
-            return true;
+            return;
         };
         settle_earlier((cell, queue), self.peers.me(), &earlier, now, fx);
         queue.settle(&present, now, fx);
-        true
     }
 
     /// Applies the annotations for `settles`. On a follower they wait, as the settlements do.

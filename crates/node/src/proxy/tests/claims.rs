@@ -1,6 +1,7 @@
 //! Tests that every delivery stays with its client through a leader change, and that a settlement
 //! never affects another delivery of its message.
 
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::{Delivery, Settlement};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
@@ -52,6 +53,35 @@ fn consumer_on_the_old_leader_keeps_its_messages() {
     }
     fixture.settle(&mut client, &held, Settlement::Ack);
     fixture.run(100);
+    assert_eq!(fixture.counts(), (0, 0));
+}
+
+#[test]
+fn ack_on_an_elected_replica_applies_when_an_assignment_ends_its_wait() {
+    let mut fixture = Fixture::new(6, |declare| declare.arguments.insert("x-queue-type", "quorum"));
+    let queue = fixture.queue;
+    let (mut client, _) = fixture.consume(1);
+    fixture.publish(0, &["a"]);
+    let held = fixture.take(&mut client);
+    assert_eq!(bodies(&held), ["a"]);
+    fixture.run(3_000);
+
+    // Like a replica that has just joined, it must compare its log with the others (rule R16).
+    let cell = fixture.world.node(1).unwrap().state().queues().get(queue).unwrap();
+    {
+        let mut driver = cell.replica.lock();
+        let log = driver.as_mut().unwrap().open();
+        *log = log.clone().unverified();
+    }
+    fixture.world.stall(2, 1, 300);
+    fixture.world.move_leader(queue, 1);
+    fixture.run(100);
+    assert!(!cell.queue.lock().is_leader());
+
+    fixture.settle(&mut client, &held, Settlement::Ack);
+    let node = fixture.world.id(2);
+    fixture.world.command(ClusterCommand::DropReplica { queue, node });
+    fixture.run(5_000);
     assert_eq!(fixture.counts(), (0, 0));
 }
 
