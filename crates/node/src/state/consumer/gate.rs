@@ -6,7 +6,7 @@
 //! second bound, above which it holds them for all consumers. Only the clients' reading or closing
 //! ends that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,8 +48,8 @@ enum Part {
 struct Unread {
     large_bytes: usize,
     small_bytes: usize,
-    /// The leaders that were asked to hold their deliveries.
-    holding: BTreeSet<NodeId>,
+    /// The last request to each leader that holds deliveries. The limits may have changed since.
+    holding: BTreeMap<NodeId, DeliveryHold>,
 }
 
 impl Unread {
@@ -76,23 +76,29 @@ impl Unread {
         }
         let hold = self.hold(limits);
         if hold != DeliveryHold::Off {
-            self.holding.insert(leader);
+            self.holding.insert(leader, hold);
         }
         hold
     }
 
     /// Forgets a part, and returns the leaders that must be told the lower [`Self::hold`].
     fn remove(&mut self, part: Part, limits: MemoryLimits) -> BTreeSet<NodeId> {
-        let before = self.hold(limits);
         match part {
             Part::LargeBody(bytes) => self.large_bytes -= bytes,
             Part::Rest(bytes) => self.small_bytes -= bytes,
         }
-        match self.hold(limits) {
-            DeliveryHold::Off => std::mem::take(&mut self.holding),
-            hold if hold < before => self.holding.clone(),
-            DeliveryHold::Behind | DeliveryHold::All | DeliveryHold::AllSizes => BTreeSet::new(),
+        let hold = self.hold(limits);
+        let mut eased = BTreeSet::new();
+        for (leader, requested) in &mut self.holding {
+            if hold < *requested {
+                *requested = hold;
+                eased.insert(*leader);
+            }
         }
+        if hold == DeliveryHold::Off {
+            self.holding.clear();
+        }
+        eased
     }
 }
 
@@ -189,11 +195,21 @@ mod tests {
         assert_eq!(unread.add(NodeId(2), Part::LargeBody(200), limits), DeliveryHold::Behind);
         assert_eq!(unread.add(NodeId(3), Part::LargeBody(2), limits), DeliveryHold::All);
         assert!(unread.remove(Part::LargeBody(1), limits).is_empty());
-        assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
+        assert_eq!(unread.remove(Part::LargeBody(1), limits), BTreeSet::from([NodeId(3)]));
         assert_eq!(unread.hold(limits), DeliveryHold::Behind);
         assert!(unread.remove(Part::LargeBody(199), limits).is_empty());
         assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
         assert!(unread.remove(Part::LargeBody(100), limits).is_empty());
+    }
+
+    #[test]
+    fn hold_from_before_the_limits_were_raised_is_eased() {
+        let mut unread = Unread::default();
+        let hold = unread.add(NodeId(1), Part::Rest(1_000), MemoryLimits::new(300, 100));
+        assert_eq!(hold, DeliveryHold::AllSizes);
+        let raised = MemoryLimits::new(900, 100);
+        assert_eq!(unread.remove(Part::Rest(1), raised), BTreeSet::from([NodeId(1)]));
+        assert_eq!(unread.hold(raised), DeliveryHold::Behind);
     }
 
     #[test]
