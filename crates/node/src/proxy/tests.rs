@@ -7,6 +7,7 @@ mod demand;
 mod elections;
 mod failover;
 mod flows;
+mod holds;
 mod leftovers;
 mod outages;
 mod overflow;

@@ -1,0 +1,87 @@
+//! Tests that a node stops the deliveries from other nodes while its clients have too many unread.
+
+use leveret_engine::QueueId;
+use leveret_frontend::memory::MemoryLimits;
+
+use crate::testing::{Client, World, bodies};
+
+const BUDGET_BYTES: usize = 100_000;
+
+/// Two such messages stop the consumers that are behind, and seven stop all.
+const BODY_BYTES: usize = 30_000;
+
+/// Returns two nodes, of which the second has a small budget.
+fn two_nodes() -> World {
+    let world = World::new(2, 1);
+    world.node(1).unwrap().set_memory_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+    world
+}
+
+fn run(world: &mut World) {
+    for _ in 0..5 {
+        world.pump();
+        world.run_for(20);
+    }
+}
+
+/// Declares a queue on the first node, with a consumer on the second.
+fn subscribe(world: &mut World, name: &str) -> (QueueId, Client) {
+    let queue = world.declare(0, name);
+    let mut client = Client::new(world.node(1).unwrap(), world.time());
+    let spec = client.spec(0);
+    client.consume(queue, spec);
+    run(world);
+    (queue, client)
+}
+
+fn publish(world: &mut World, queue: QueueId, body: &str) {
+    Client::new(world.node(0).unwrap(), world.time()).publish(queue, &[body]);
+    run(world);
+}
+
+fn read(world: &mut World, client: &mut Client) -> Vec<String> {
+    client.now = world.time();
+    let taken = bodies(&client.take());
+    run(world);
+    taken
+}
+
+/// Returns `n` clients that each have one unread message.
+fn stall(world: &mut World, n: usize) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for number in 0..n {
+        let (queue, client) = subscribe(world, &format!("stalled{number}"));
+        publish(world, queue, &"x".repeat(BODY_BYTES));
+        clients.push(client);
+    }
+    clients
+}
+
+#[test]
+fn consumer_that_is_behind_resumes_by_reading_while_the_hold_lasts() {
+    let mut world = two_nodes();
+    let _stalled = stall(&mut world, 2);
+    let (queue, mut reader) = subscribe(&mut world, "q");
+    publish(&mut world, queue, &"x".repeat(BODY_BYTES));
+    publish(&mut world, queue, "next");
+    assert_eq!(read(&mut world, &mut reader).len(), 1);
+    assert_eq!(read(&mut world, &mut reader), ["next"]);
+}
+
+#[test]
+fn strongest_hold_stops_every_consumer_until_a_client_reads() {
+    let mut world = two_nodes();
+    let mut stalled = stall(&mut world, 7);
+    let (queue, mut reader) = subscribe(&mut world, "q");
+    publish(&mut world, queue, "small");
+    assert!(read(&mut world, &mut reader).is_empty());
+
+    assert_eq!(read(&mut world, &mut stalled[0]).len(), 1);
+    assert_eq!(read(&mut world, &mut reader), ["small"]);
+
+    for client in &mut stalled[1..] {
+        assert_eq!(read(&mut world, client).len(), 1);
+    }
+    let leader = world.node(0).unwrap();
+    assert!(!leader.state().peers().send_queues().has_hold(world.id(1)));
+}
