@@ -316,6 +316,7 @@ impl QueueExecutor {
         }
         for (_, channel, consumer) in turn.fx.cancelled.drain(..) {
             if self.peers.is_foreign(channel.connection.0) {
+                turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
                 self.cancel_remote_consumer(cell.id, consumer);
                 continue;
             }

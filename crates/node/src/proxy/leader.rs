@@ -315,9 +315,8 @@ impl LeaderProxy {
                 answer(request, queue, ProxyResponse::Finished);
             }
             ProxyRequest::Room { consumer, bytes, .. } => {
-                if self.remote.consumers().add_room(from, consumer, bytes) {
-                    self.deliveries.serve_consumer(consumer, turn);
-                }
+                self.remote.consumers().add_room(from, consumer, bytes);
+                turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
             }
             ProxyRequest::Credit { consumer, limit, .. } => {
                 self.deliveries.handle_credit(consumer, limit, turn)

@@ -39,8 +39,8 @@ struct Subscription {
     room: u64,
     /// Messages that were sent and are not settled.
     unacked: RangeSet,
-    /// Whether messages wait for `room`.
-    waiting: bool,
+    /// The consumers whose messages wait for `room`: this one, and those behind it on its channel.
+    waiters: BTreeSet<ConsumerId>,
     /// Whether it is cancelled. The entry stays until `unacked` is empty.
     cancelled: bool,
     /// Frames to or from its node may have been lost since it subscribed.
@@ -168,7 +168,7 @@ impl RemoteConsumers {
             epoch,
             room: Limits::get().consumer_window_bytes,
             unacked: out,
-            waiting: false,
+            waiters: BTreeSet::new(),
             cancelled: false,
             suspended: false,
         };
@@ -229,17 +229,22 @@ impl RemoteConsumers {
     pub(crate) fn room(&self, id: ConsumerId) -> Option<u64> {
         let mut inner = self.inner.lock();
         let it = inner.by_id.get_mut(&id).filter(|it| !it.cancelled && !it.suspended)?;
-        it.waiting = it.room == 0;
-        (!it.waiting).then_some(it.room)
+        if it.room == 0 {
+            it.waiters.insert(id);
+            return None;
+        }
+        Some(it.room)
     }
 
-    /// Returns whether a consumer has used `bytes` of its window. If so, its deliveries count as
-    /// waiting for [`Self::add_room`].
-    pub(crate) fn note_if_behind(&self, id: ConsumerId, bytes: u64) -> bool {
+    /// Returns whether a consumer has used `bytes` of its window. If so, `waiter` waits for that
+    /// window.
+    pub(crate) fn note_if_behind(&self, id: ConsumerId, bytes: u64, waiter: ConsumerId) -> bool {
         let mut inner = self.inner.lock();
         let Some(subscription) = inner.by_id.get_mut(&id) else { return false };
         let is_behind = subscription.room + bytes <= Limits::get().consumer_window_bytes;
-        subscription.waiting |= is_behind;
+        if is_behind {
+            subscription.waiters.insert(waiter);
+        }
         is_behind
     }
 
@@ -255,12 +260,17 @@ impl RemoteConsumers {
         Some(range.n.saturating_sub(new as u32))
     }
 
-    /// Adds to a consumer's flow control window. Returns whether deliveries were waiting for that.
-    pub(crate) fn add_room(&self, node: NodeId, id: ConsumerId, bytes: u64) -> bool {
+    /// Adds to a consumer's flow control window.
+    pub(crate) fn add_room(&self, node: NodeId, id: ConsumerId, bytes: u64) {
+        if let Some(it) = self.inner.lock().get_mut(node, id) {
+            it.room = it.room.saturating_add(bytes).min(Limits::get().consumer_window_bytes);
+        }
+    }
+
+    /// Takes the consumers that have waited for a consumer's window.
+    pub(crate) fn take_waiters(&self, id: ConsumerId) -> BTreeSet<ConsumerId> {
         let mut inner = self.inner.lock();
-        let Some(it) = inner.get_mut(node, id) else { return false };
-        it.room = it.room.saturating_add(bytes).min(Limits::get().consumer_window_bytes);
-        std::mem::take(&mut it.waiting)
+        inner.by_id.get_mut(&id).map(|it| std::mem::take(&mut it.waiters)).unwrap_or_default()
     }
 
     /// Records whether a node has claims in a queue, so that the loss of its peer connection ends

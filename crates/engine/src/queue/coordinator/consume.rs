@@ -148,6 +148,16 @@ impl Queue {
         }
     }
 
+    /// Returns the consumer whose messages [`Self::take_in_order`] would take first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_in_order(&self, consumer: ConsumerId) -> ConsumerId {
+        match &self.delivery {
+            Work(work) => work.next_in_order(consumer),
+            Stream(_) => consumer,
+        }
+    }
+
     /// Takes everything currently assigned to a consumer that is about to be cancelled. Earlier
     /// messages for other consumers on its channel are taken too.
     // rabbitmq: seen with 4.3: messages published before basic.cancel are delivered before

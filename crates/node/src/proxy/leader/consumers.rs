@@ -228,6 +228,7 @@ impl ConsumerHandler {
         hand_over: HandOver,
         turn: &mut Turn<'_>,
     ) {
+        turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
         // Split before the cancel, which may remove the consumer's entry.
         let split =
             self.remote.consumers().split_settles(from, queue, &requeued(consumer, untaken));

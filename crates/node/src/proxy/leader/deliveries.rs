@@ -50,6 +50,7 @@ impl DeliverySender {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
+        turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
         if let Some(cell) = self.state.queues().get(queue) {
             self.executor.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
@@ -98,7 +99,8 @@ impl DeliverySender {
         if send_queues.has_hold(node) {
             let step_bytes = self.longest_window_step();
             room = room.min(step_bytes);
-            if self.remote.consumers().note_if_behind(consumer, step_bytes) {
+            let next = queue.next_in_order(consumer);
+            if self.remote.consumers().note_if_behind(next, step_bytes, consumer) {
                 stopped_by = DeliveryHold::Behind;
             }
         }

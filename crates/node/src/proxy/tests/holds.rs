@@ -85,3 +85,21 @@ fn strongest_hold_stops_every_consumer_until_a_client_reads() {
     let leader = world.node(0).unwrap();
     assert!(!leader.state().peers().send_queues().has_hold(world.id(1)));
 }
+
+#[test]
+fn consumer_waits_for_an_earlier_one_on_its_channel_that_is_behind() {
+    let mut world = two_nodes();
+    let _stalled = stall(&mut world, 2);
+    let (queue, mut reader) = subscribe(&mut world, "q");
+    for _ in 0..3 {
+        publish(&mut world, queue, &"x".repeat(BODY_BYTES));
+    }
+    let second = reader.spec(0);
+    reader.consume(queue, second);
+    run(&mut world);
+    publish(&mut world, queue, "a");
+    publish(&mut world, queue, "b");
+    assert_eq!(read(&mut world, &mut reader).len(), 1);
+    let rest = Vec::from_iter((0..4).flat_map(|_| read(&mut world, &mut reader)));
+    assert_eq!(rest[2..], ["a", "b"]);
+}

@@ -347,6 +347,11 @@ impl WorkDelivery {
         self.take(log, consumer, left, now, out, fx)
     }
 
+    pub(in crate::queue) fn next_in_order(&self, consumer: ConsumerId) -> ConsumerId {
+        let next = self.consumers.as_ref().and_then(|all| next_on_channel(all, consumer));
+        next.map_or(consumer, |(next, _)| next)
+    }
+
     pub(in crate::queue) fn take_remaining(
         &mut self,
         log: &mut Log,
