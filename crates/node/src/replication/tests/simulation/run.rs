@@ -250,6 +250,7 @@ impl Run {
         let limit =
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
+        node.chunk_loader().review_stalled_consumers(self.scene.world.time());
         node.resources().review_huge_turns(self.scene.world.time());
     }
 
