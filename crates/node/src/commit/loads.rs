@@ -65,13 +65,13 @@ impl ChunkLoader {
                 queue.log().live_chunk(load.id)
             };
             let bytes = chunk.map_or(0, |chunk| chunk.bytes as usize);
+            let limits = self.state.memory().limits();
             // Small chunks never wait behind uploads; they have an allowance instead.
-            if bytes < LARGE_BLOCK_BYTES {
+            if bytes < LARGE_BLOCK_BYTES.min(limits.huge) {
                 self.state.journal().loads().spend_allowance(bytes);
                 return Some(load);
             }
             // A chunk that a smaller limit has found on disk must be read all the same.
-            let limits = self.state.memory().limits();
             let bytes = bytes.min(limits.overdraft);
             let mut waiting = self.waiting.lock();
             let reservation = self.state.memory().reservation(MemoryUse::Reads, None);

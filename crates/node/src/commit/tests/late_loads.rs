@@ -1,6 +1,7 @@
 //! Tests of chunk reads that complete after their messages have left the queue.
 
 use leveret_engine::Seq;
+use leveret_frontend::memory::MemoryLimits;
 
 use super::*;
 use crate::testing::{Client, bodies};
@@ -43,4 +44,15 @@ fn missing_chunk_of_a_deleted_queue_is_no_loss() {
     bench.commit();
     assert!(bench.store.read_chunk(&load.key).is_err());
     assert!(bench.node.loaded(load, None, NOW));
+}
+
+#[test]
+fn huge_chunk_waits_for_its_turn_however_small_the_budget_is() {
+    let (bench, _) = paged_out();
+    let memory = bench.node.memory();
+    memory.set_limits(MemoryLimits { huge: 32 << 10, ..MemoryLimits::NONE });
+    assert_eq!(bench.get(Settlement::Ack), None);
+    assert!(bench.node.next_load(Waker::noop()).is_none());
+    memory.give_turn();
+    assert!(bench.node.next_load(Waker::noop()).is_some());
 }
