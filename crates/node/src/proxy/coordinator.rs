@@ -144,6 +144,7 @@ impl ProxyCoordinator {
         self.state.memory_credit().note_grant(node);
         self.origin.replies().fail_checks(node);
         sync_topology();
+        self.state.huge_turns().repeat_claim(node, &self.peers);
         let earlier = |producer: ProducerId| {
             node_of_id(producer.channel) == node && producer.incarnation < incarnation
         };

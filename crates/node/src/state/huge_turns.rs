@@ -50,6 +50,16 @@ impl HugeTurns {
         };
     }
 
+    /// Tells a newly connected peer this node's number, which it forgets with each connection.
+    pub(crate) fn repeat_claim(&self, peer: NodeId, peers: &Peers) {
+        // The lock keeps this frame ahead of the one that ends the turn.
+        let claims = self.0.lock();
+        let number = claims.own_number();
+        if number.is_some() && peers.is_cluster_at(FeatureLevel::V4) {
+            peers.send_frame(peer, ProxyCall::ClaimHugeTurn { number });
+        }
+    }
+
     /// Claims, begins or ends this node's turn.
     pub(crate) fn review(&self, memory: &MemoryBudget, peers: &Peers, now: Timestamp) {
         let Some(me) = peers.membership() else { return };

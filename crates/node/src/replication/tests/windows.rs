@@ -135,3 +135,31 @@ fn shutdown_sends_the_publishes_that_a_full_follower_holds_up() {
     world.node(0).unwrap().resources().send_without_credit();
     assert_eq!(n_confirmed(&mut world, &mut clients), 8);
 }
+
+#[test]
+fn turn_for_a_huge_message_outlasts_a_reconnect() {
+    let (mut world, _) = cluster();
+    let mut uploads = Vec::new();
+    for at in 0..2 {
+        let memory = world.node(at).unwrap().memory();
+        memory.set_limits(MemoryLimits { huge: SHARE_BYTES, ..memory.limits() });
+        let mut upload = memory.reservation(MemoryUse::Uploads, None);
+        assert_eq!(upload.grow_to(2 * SHARE_BYTES, Waker::noop()), Admission::Waiting);
+        uploads.push(upload);
+    }
+    let gets_turn = |world: &mut World, at: usize| {
+        for _ in 0..3 {
+            world.node(at).unwrap().resources().review_huge_turns(world.time());
+            world.pump();
+            world.run_for(100);
+        }
+        world.node(at).unwrap().memory().has_huge()
+    };
+    assert!(gets_turn(&mut world, 0));
+    world.flap(0, 1);
+    world.run_for(1000);
+    assert!(!gets_turn(&mut world, 1));
+    drop(uploads.remove(0));
+    assert!(!gets_turn(&mut world, 0));
+    assert!(gets_turn(&mut world, 1));
+}
