@@ -127,6 +127,33 @@ fn follower_with_a_stalled_disk_stops_taking_entries_and_catches_up_later() {
 }
 
 #[test]
+fn follower_with_a_stalled_disk_stops_taking_small_entries_too() {
+    let (mut world, [queue, ..]) = cluster();
+    world.slow_disk(2, 10_000);
+    let body = "m".repeat(30_000);
+    let mut client = Client::new(world.node(0).unwrap(), world.time());
+    client.publish(queue, &[&body]);
+    world.pump();
+    world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
+    for _ in 0..BUDGET_BYTES / body.len() {
+        client.publish(queue, &[&body]);
+        world.pump();
+        world.run_for(2);
+    }
+    let cell = world.node(2).unwrap().state().queues().get(queue).unwrap();
+    let log_bytes = {
+        let _queue = cell.queue.lock();
+        let driver = cell.replica.lock();
+        driver.as_ref().unwrap().replica().unwrap().log().byte_len()
+    };
+    assert!(log_bytes <= BUDGET_BYTES / 2 + SHARE_BYTES, "{log_bytes}");
+    for _ in 0..6 {
+        n_confirmed(&mut world, &mut []);
+    }
+    assert_eq!(world.in_sync(queue).len(), 3);
+}
+
+#[test]
 fn shutdown_sends_the_publishes_that_a_full_follower_holds_up() {
     let (mut world, [queue, ..]) = cluster();
     let _logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
