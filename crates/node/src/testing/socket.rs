@@ -16,6 +16,9 @@ use crate::state::Endpoints;
 /// The most bytes that the task reads at once.
 const READ_BYTES: usize = 256 * 1024;
 
+/// The fewest reads that a huge message takes on a server, where it has over 2 MiB.
+const READS_PER_HUGE_MESSAGE: usize = 8;
+
 /// A connection of any protocol.
 pub(crate) struct Socket {
     task: Box<dyn AnyTask>,
@@ -36,6 +39,8 @@ struct Buffers {
 
 struct Task<P> {
     session: ClientSession<P>,
+    /// The most bytes of one read.
+    read_bytes: usize,
     /// The bytes that the task has read and the session has not consumed.
     pending: Vec<u8>,
     /// Whether the session wants more bytes before it consumes those.
@@ -72,13 +77,19 @@ impl Socket {
         let mut session =
             node.open_session(peer, Endpoints { local: "test".into(), tls: None }, now);
         configure(session.protocol_mut());
-        Self::of(session)
+        let scaled = node.memory().limits().huge / READS_PER_HUGE_MESSAGE;
+        Self::with_read_size(session, READ_BYTES.min(scaled))
     }
 
     /// Runs a session that is open already.
     pub(crate) fn of<P: Protocol + 'static>(session: ClientSession<P>) -> Self {
+        Self::with_read_size(session, READ_BYTES)
+    }
+
+    fn with_read_size<P: Protocol + 'static>(session: ClientSession<P>, read_bytes: usize) -> Self {
         let task = Task {
             session,
+            read_bytes,
             pending: Vec::new(),
             needs_more: false,
             is_woken: Arc::new(Flag(AtomicBool::new(true))),
@@ -163,7 +174,7 @@ impl<P: Protocol> Task<P> {
                 return;
             }
         }
-        let n_bytes = buffers.unread.len().min(self.session.read_limit()).min(READ_BYTES);
+        let n_bytes = buffers.unread.len().min(self.session.read_limit()).min(self.read_bytes);
         self.pending.extend(buffers.unread.drain(..n_bytes));
         self.receive_pending(now);
     }
