@@ -240,3 +240,18 @@ fn same_case_reproduces_the_run_byte_for_byte() {
     }
     assert!(simulate(&Case::of(0), true) != simulate(&Case::of(1), true));
 }
+
+#[test]
+fn huge_messages_and_stalled_consumers_stay_within_the_memory() {
+    for case in [
+        "1798920002918",
+        "1798921000642:Bodies,DelayedExchange,ExclusiveQueue,Expiry,FanoutExchange,LargeMessages,\
+         MirroredChangingQueue,MirroredTwoQueue,NonDurable,Paging,QuorumQueue,Redeclare,\
+         SmallBudget,SmallLimits,Stomp:0,1,2,5,7,8,10,17,20,31,38,40,41",
+        "1798921002009:Bodies,Burst,GiveUp,MirroredDeadLetters,MirroredTwoQueue,MoreNodes,NoAck,\
+         NonDurable,Paging,Retry,ServiceBus,SkewClock,SmallBudget,StallConnection,\
+         Stomp:0,1,2,4,5,8,12,13,15,16,17",
+    ] {
+        assert_eq!(simulate(&case.parse().unwrap(), false).violation, None, "{case}");
+    }
+}

@@ -74,6 +74,9 @@ impl User {
     pub(super) fn publish(&mut self, target: Target, n: usize, scene: &mut Scene) {
         if self.can_publish() && self.may_send_to(target, scene) {
             for _ in 0..n {
+                if self.publishing.is_transaction_full(&self.line, scene) {
+                    break;
+                }
                 self.publishing.publish(&mut self.line, target, Table::new(), scene);
             }
         }

@@ -130,6 +130,14 @@ impl Publishing {
             && !self.unconfirmed.is_empty()
     }
 
+    /// Returns whether the open transaction exceeds the memory budget. A server would refuse it
+    /// earlier, by a limit that the simulation does not scale.
+    pub(super) fn is_transaction_full(&self, line: &Line, scene: &Scene) -> bool {
+        let Some(budget) = scene.plan.resources.budget else { return false };
+        let sizes = self.unconfirmed.iter().map(|number| scene.ledger.body(*number).len());
+        self.has_open_transaction(line) && sizes.sum::<usize>() > budget.total
+    }
+
     pub(super) fn end_transaction(&mut self, line: &mut Line, commits: bool, scene: &mut Scene) {
         trace!(scene, "c{} ends its transaction, commits: {commits}", line.name);
         self.is_ending_transaction = true;
