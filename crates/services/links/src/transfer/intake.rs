@@ -130,10 +130,9 @@ impl<'a> Intake<'a> {
             .map_or_else(|| !window.is_full(), |tags| tags.len() < WINDOW_MESSAGES_MAX)
     }
 
-    /// Starts shedding, unless the source may be a stream, which does not deliver a requeued
-    /// message again.
+    /// Starts shedding, except for a stream, which does not deliver a requeued message again.
     pub(super) fn start_shedding(&mut self) {
-        if self.is_stream == Some(false) {
+        if !self.is_stream() {
             self.shed.get_or_insert_default();
         }
     }

@@ -40,6 +40,9 @@ const REFUSAL_TICKS: u32 = 4;
 /// The number of ticks without reading the source after which the intake starts shedding.
 const SHED_TICKS: u32 = 60;
 
+/// The number of ticks without a confirm, or without reading, after which a link frees its buffers.
+const SHRINK_TICKS: u32 = 8;
+
 /// The number of rounds after which the task yields to the runtime.
 const ROUNDS_PER_YIELD: u32 = 4;
 
@@ -134,7 +137,7 @@ impl<'a> TransferSession<'a> {
                 settings.progress.may_be_stream(),
             ),
             room: Room::default(),
-            share: Share::new(windows, &link.id.vhost, window_bytes.unwrap_or(usize::MAX)),
+            share: Share::new(windows, window_bytes.unwrap_or(usize::MAX)),
             window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
@@ -251,8 +254,6 @@ impl<'a> TransferSession<'a> {
             !self.has_source_failed && self.intake.has_room(&self.window) && self.poll_memory(cx);
         if is_reading {
             self.n_suspended_ticks = 0;
-            self.share.begin(self.announced());
-            self.count_share();
         }
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let intake = &mut self.intake;
@@ -275,12 +276,10 @@ impl<'a> TransferSession<'a> {
 
     /// Returns whether the node has memory for the message that is arriving.
     fn poll_memory(&mut self, cx: &Context<'_>) -> bool {
-        let mut has_share = self.share.allows(self.window.n_pending(), self.announced());
+        let mut has_share = self.share.allows(self.window.pending_bytes());
         if !has_share {
             self.intake.shed_announced();
             has_share = self.intake.is_shedding();
-            // Other links do not wake this one when they make room.
-            self.tick.get_or_insert_with(|| Box::pin(sleep(TICK)));
         }
         if self.ending.is_some() {
             return has_share;
@@ -293,7 +292,8 @@ impl<'a> TransferSession<'a> {
 
     fn count_share(&mut self) {
         let unsent_bytes = self.destination.as_ref().map_or(0, Connection::unsent_bytes);
-        self.share.count(self.window.pending_bytes() + unsent_bytes, self.announced());
+        let arriving_bytes = self.announced().map_or(0, |it| it.body_bytes);
+        self.share.count(self.window.pending_bytes() + unsent_bytes + arriving_bytes);
     }
 
     /// Returns the message that is arriving. The room for one of unknown size doubles as it grows.
@@ -373,17 +373,16 @@ impl<'a> TransferSession<'a> {
             self.room.waive(self.announced());
         }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
-        let n_received = self.window.n_received();
-        if n_received == self.n_received_at_tick || self.window.n_pending() == 0 {
+        let is_stalled = self.n_stalled_ticks.max(self.n_suspended_ticks) >= SHRINK_TICKS;
+        if is_stalled || self.window.n_pending() == 0 {
             self.source.shrink_buffers();
             if let Some(destination) = &mut self.destination {
                 destination.shrink_buffers();
             }
         }
+        let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
             && !self.is_receiving()
-            && !self.intake.is_shedding()
-            && !self.share.is_full()
             && self.window.n_pending() == 0;
         if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
             return;
@@ -421,7 +420,7 @@ impl<'a> TransferSession<'a> {
         }
         if let Some(destination) = &mut self.destination {
             self.publisher.publish(&mut self.window, destination);
-            if self.share.is_crowded() {
+            if !self.share.allows(self.window.pending_bytes()) {
                 destination.shrink_buffers();
             }
         }
@@ -440,8 +439,7 @@ impl<'a> TransferSession<'a> {
                 // A new consumer has a whole prefetch count, on top of the pending messages.
                 self.consumer.start(n_received, &mut self.source);
             }
-            let is_drained = self.window.n_pending() == 0 && !self.intake.is_busy();
-            if self.intake.is_shedding() && is_drained && !self.share.is_full() {
+            if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
                 self.intake.stop_shedding(&mut self.source);
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;
@@ -455,7 +453,6 @@ impl<'a> TransferSession<'a> {
         }
         let needs_tick = self.window.n_pending() > 0
             || self.is_receiving()
-            || self.intake.is_shedding()
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()

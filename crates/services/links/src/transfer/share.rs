@@ -1,63 +1,41 @@
-//! Bounds the windows of all links of a node together.
+//! Shrinks the windows of a node's links as their total grows.
 //!
 //! They are counted apart from the node's memory budget, where a stalled destination would keep
-//! publishers waiting for good.
+//! publishers waiting for good. A link with an empty window never waits for another link, which
+//! may be stalled by the very queue that this one drains.
 
 use std::sync::Arc;
 
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
 
-use super::room::Announced;
+/// The total for all links, in full windows.
+const TOTAL_WINDOWS: usize = 8;
 
-/// The total, in full windows, from which a link reads only while its own window is empty. That
-/// leaves the rest to the links whose destinations confirm.
-const CROWDED_WINDOWS: usize = 4;
-
-/// The total, in full windows, from which only vhosts with less than one window begin a message.
-const WINDOWS_MAX: usize = 32;
+/// The divisor of the total's unused part that gives the size of a window.
+const UNUSED_SHARE: usize = 4;
 
 /// One link's part of the total.
 pub(super) struct Share {
     total: Arc<MemoryBudget>,
     charge: Charge,
     window_bytes: usize,
-    /// The tag of the last message that was counted while incomplete. It may always finish, or
-    /// half-received messages could wait for each other.
-    begun: Option<u64>,
 }
 
 impl Share {
-    pub(super) fn new(total: Arc<MemoryBudget>, vhost: &str, window_bytes: usize) -> Self {
-        let charge = total.charge_in(vhost, MemoryUse::Messages, 0);
-        Self { total, charge, window_bytes, begun: None }
+    pub(super) fn new(total: Arc<MemoryBudget>, window_bytes: usize) -> Self {
+        let charge = total.charge(MemoryUse::Messages, 0);
+        Self { total, charge, window_bytes }
     }
 
-    /// Returns whether a link with this many unconfirmed messages may read its source.
-    pub(super) fn allows(&self, n_pending: u64, arriving: Option<Announced>) -> bool {
-        if arriving.is_some_and(|it| self.begun == Some(it.tag)) {
-            return true;
-        }
-        if n_pending > 0 { !self.is_crowded() } else { !self.is_full() }
+    /// Returns whether a link with unconfirmed messages of this size may read its source.
+    pub(super) fn allows(&self, pending_bytes: usize) -> bool {
+        let total_max = self.window_bytes.saturating_mul(TOTAL_WINDOWS);
+        pending_bytes <= total_max.saturating_sub(self.total.used()) / UNUSED_SHARE
     }
 
-    /// Records that the link reads on, so that the arriving message counts in full.
-    pub(super) fn begin(&mut self, arriving: Option<Announced>) {
-        self.begun = arriving.map(|it| it.tag);
-    }
-
-    /// Counts the link's complete messages, and the arriving one if that has begun.
-    pub(super) fn count(&mut self, held_bytes: usize, arriving: Option<Announced>) {
-        let begun = arriving.filter(|it| self.begun == Some(it.tag));
-        self.charge.resize(held_bytes + begun.map_or(0, |it| it.body_bytes));
-    }
-
-    pub(super) fn is_crowded(&self) -> bool {
-        self.total.used() / CROWDED_WINDOWS > self.window_bytes
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.total.used() / WINDOWS_MAX > self.window_bytes
-            && self.charge.holder_bytes() > self.window_bytes
+    /// Records the size of all that the link holds.
+    pub(super) fn count(&mut self, bytes: usize) {
+        self.charge.resize(bytes);
     }
 }
 
@@ -66,28 +44,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stalled_links_stop_before_healthy_ones_and_other_vhosts() {
+    fn stalled_links_shrink_the_window_of_another_but_never_stop_it() {
         let total = Arc::<MemoryBudget>::default();
-        let [mut stalled, healthy, foreign] =
-            ["a", "a", "b"].map(|vhost| Share::new(Arc::clone(&total), vhost, 100));
-        assert!(stalled.allows(1, None));
-        stalled.count(101 * CROWDED_WINDOWS, None);
-        assert!(!stalled.allows(1, None) && healthy.allows(0, None));
-        stalled.count(101 * WINDOWS_MAX, None);
-        assert!(!healthy.allows(0, None) && foreign.allows(0, None));
+        let [mut stalled, healthy] = [(); 2].map(|()| Share::new(Arc::clone(&total), 100));
+        for (stalled_bytes, window_bytes) in [(400, 100), (600, 50), (100_000, 0)] {
+            stalled.count(stalled_bytes);
+            assert!(healthy.allows(window_bytes) && !healthy.allows(window_bytes + 1));
+        }
         drop(stalled);
-        assert!(healthy.allows(1, None));
-    }
-
-    #[test]
-    fn begun_message_counts_in_full_and_may_finish() {
-        let mut share = Share::new(Arc::default(), "a", 100);
-        let [first, second] =
-            [1, 2].map(|tag| Some(Announced { tag, body_bytes: 101 * WINDOWS_MAX }));
-        share.count(0, first);
-        assert!(!share.is_crowded());
-        share.begin(first);
-        share.count(0, first);
-        assert!(share.allows(0, first) && !share.allows(0, second));
+        assert!(healthy.allows(100));
     }
 }
