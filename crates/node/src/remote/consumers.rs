@@ -241,7 +241,8 @@ impl RemoteConsumers {
     pub(crate) fn note_if_behind(&self, id: ConsumerId, bytes: u64, waiter: ConsumerId) -> bool {
         let mut inner = self.inner.lock();
         let Some(subscription) = inner.by_id.get_mut(&id) else { return false };
-        let is_behind = subscription.room + bytes <= Limits::get().consumer_window_bytes;
+        let is_behind = !subscription.cancelled
+            && subscription.room + bytes <= Limits::get().consumer_window_bytes;
         if is_behind {
             subscription.waiters.insert(waiter);
         }
@@ -342,12 +343,14 @@ impl RemoteConsumers {
     }
 
     /// Marks a consumer as cancelled. Its messages stay with its channel.
-    pub(crate) fn mark_cancelled(&self, node: NodeId, id: ConsumerId) {
+    /// Returns the consumers that have waited for its window.
+    pub(crate) fn mark_cancelled(&self, node: NodeId, id: ConsumerId) -> BTreeSet<ConsumerId> {
         let mut inner = self.inner.lock();
-        if let Some(it) = inner.get_mut(node, id) {
-            it.cancelled = true;
-            inner.forget_if_done(id);
-        }
+        let Some(it) = inner.get_mut(node, id) else { return BTreeSet::new() };
+        it.cancelled = true;
+        let waiters = std::mem::take(&mut it.waiters);
+        inner.forget_if_done(id);
+        waiters
     }
 
     /// Suspends a node's consumers of a queue that subscribed before `epoch`, and returns them.

@@ -228,11 +228,10 @@ impl ConsumerHandler {
         hand_over: HandOver,
         turn: &mut Turn<'_>,
     ) {
-        turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
         // Split before the cancel, which may remove the consumer's entry.
         let split =
             self.remote.consumers().split_settles(from, queue, &requeued(consumer, untaken));
-        self.remote.consumers().mark_cancelled(from, consumer);
+        turn.ready_remote.extend(self.remote.consumers().mark_cancelled(from, consumer));
         let Some(cell) = self.state.queues().get(queue) else { return };
         let requeues: Vec<_> = split.present.iter().map(settle_of).collect();
         let now = turn.now;

@@ -50,17 +50,18 @@ impl DeliverySender {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        turn.ready_remote.extend(self.remote.consumers().take_waiters(consumer));
         if let Some(cell) = self.state.queues().get(queue) {
-            self.executor.with_queue(&cell, turn, |queue, fx| {
+            let waiters = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
                 self.executor.stats().deliveries().count_remote_take(queue, consumer, |queue| {
                     queue.take_remaining(consumer, now, &mut last, fx);
                 });
                 self.send_taken(from, queue, &last, now, fx);
-                self.remote.consumers().mark_cancelled(from, consumer);
+                let waiters = self.remote.consumers().mark_cancelled(from, consumer);
                 queue.cancel(consumer, HandOver::AtOnce, now, fx);
+                waiters
             });
+            turn.ready_remote.extend(waiters);
         }
     }
 
