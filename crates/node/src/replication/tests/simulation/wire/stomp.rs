@@ -108,6 +108,8 @@ impl Stomp {
             }
             "not_found" => Closure::Missing,
             "connection_forced" | "internal_error" => Closure::Outage,
+            // It replaces an ERROR that has waited for the confirms of an unreachable queue.
+            "Confirms timed out" => Closure::Outage,
             _ => Closure::Other,
         };
         events.push(Event::Closed(closure, format!("{message}: {detail}")));
