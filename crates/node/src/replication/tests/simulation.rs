@@ -187,6 +187,18 @@ fn stomp_frames_behind_a_large_one_survive_an_alarm() {
 }
 
 #[test]
+fn worker_is_served_by_a_node_that_is_fenced_after_the_healing() {
+    let case = "1798941000749:Alarm,Amqp10,Bodies,Burst,ChangePolicy,CorruptFollower,\
+                DeduplicationExchange,Delete,ExclusiveQueue,Leave,MessageTtls,OneWayPartition,\
+                PauseNodes,Redeclare,Reject,ReplaceNode,ResetConnection,Shutdown,SkewClock,\
+                SlowNetwork,SmallLimits,Stomp,TimesOut,UnreplicatedDeadLetters:0,1,2,3,4,5,6,7,8,\
+                9,10,11,12,13,14,15,16,18,19,20,21,22,23,24,25,26,27,28,30,31,32,33,34,35,36,38,\
+                39,40,42,43,44,45,46,47,48,49,50,53,54,55,56,57,58,59,60,61,63,64,65,66,67,68,69,\
+                70,71,72,74,75,77,80";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn commits_to_a_fan_out_stay_within_the_memory() {
     for case in [
         "1798830004458:Bodies,Burst,DamageChunks,FanoutExchange,LargeMessages,Purge,SlowDisk,\

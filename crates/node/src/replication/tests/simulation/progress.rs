@@ -129,6 +129,11 @@ pub(super) fn check_alarm(run: &mut Run) {
     };
     let worker = run.add_user_with(machine, style);
     run.serve(machine);
+    // The node may still lose its lease over a partition that has just healed.
+    run.wait_until(RECOVERY_MS, |run| match run.user(worker).0.can_publish() {
+        true => Ok(()),
+        false => Err("L1: a worker waits for the node to read".to_owned()),
+    });
     let (user, scene) = run.user(worker);
     user.publish(Target::Queue(queue), 1, scene);
     user.end_transaction(true, scene);
