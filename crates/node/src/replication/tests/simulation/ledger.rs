@@ -4,6 +4,7 @@
 //! A fault excuses only the messages that it can affect; the methods under "Excuses" say which.
 
 mod causes;
+mod commits;
 mod drops;
 mod matching;
 mod message;
@@ -268,12 +269,6 @@ impl Ledger {
 
     pub(super) fn answered(&mut self, number: usize, outcome: Outcome) {
         let message = &mut self.messages[number];
-        if outcome == Outcome::CommitFailed && number < self.first_at_level_4 {
-            // These levels cannot ask a queue on another node for room.
-            let mut queues = self.plan.queues.iter().enumerate();
-            message.may_fail_after_check |=
-                queues.any(|(queue, plan)| plan.has(Feature::Refuses) && message.may_reach(queue));
-        }
         if outcome == Outcome::Refused {
             let may_refuse = |queue: usize| {
                 message.may_reach(queue)

@@ -165,6 +165,23 @@ fn outage_excuses_only_a_commit_that_may_have_preceded_it() {
 }
 
 #[test]
+fn full_queue_excuses_a_whole_commit_but_only_below_level_4() {
+    for (first_at_level_4, is_excused) in [(0, false), (1, false), (2, true)] {
+        let mut ledger = ledger_with(&[]);
+        ledger.plan.queues[TARGET].features = vec![Feature::Refuses];
+        ledger.first_at_level_4 = first_at_level_4;
+        let (refused, stored) = (publish(&mut ledger), publish(&mut ledger));
+        ledger.messages[refused].sent.target = Target::Queue(TARGET);
+        ledger.messages[refused].fates.swap(SOURCE, TARGET);
+        ledger.commit_failed(&[refused, stored]);
+        ledger.answered(refused, Outcome::CommitFailed);
+        ledger.answered(stored, Outcome::CommitFailed);
+        consume(&mut ledger, stored, Settled::Ack);
+        assert_eq!(ledger.check_nothing_is_lost(&[]).is_ok(), is_excused);
+    }
+}
+
+#[test]
 #[should_panic(expected = "dead-letters 1 twice")]
 fn low_level_excuses_only_the_repeats_of_messages_before_the_rise() {
     let mut ledger = Ledger::new(&Plan::of(&"1:QuorumQueue,LevelRise".parse().unwrap()));

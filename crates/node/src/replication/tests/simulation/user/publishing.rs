@@ -174,6 +174,9 @@ impl Publishing {
     pub(super) fn transaction_ended(&mut self, line: &Line, outcome: Outcome, scene: &mut Scene) {
         trace!(scene, "the transaction of c{} is {outcome:?}", line.name);
         assert!(std::mem::take(&mut self.is_ending_transaction), "O4: an unasked commit");
+        if outcome == Outcome::CommitFailed {
+            scene.ledger.commit_failed(&self.unconfirmed);
+        }
         self.answer_all(line, outcome, scene);
         if outcome == Outcome::Confirmed {
             scene.reach(Milestone::Commit(line.style.protocol));
