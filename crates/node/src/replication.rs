@@ -141,7 +141,8 @@ impl ReplicaManager {
                 && self.room.admits(&cell, &message, &mut turn)
             {
                 let is_paced = self.paces_catch_up(&message);
-                self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
+                self.executor.with_driver(&cell, &mut turn, |driver, now, fx| {
+                    let Some(replica) = driver.replica_for(&message) else { return };
                     if is_paced && replica.log().durable() < replica.log().end().index {
                         // The entries stay with the leader, which sends them again.
                         return;

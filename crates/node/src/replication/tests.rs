@@ -10,6 +10,7 @@ mod deduplication;
 mod deferred_acks;
 mod deleting;
 mod disk_alarm;
+mod early_parts;
 mod late_requests;
 mod locks;
 mod losses;

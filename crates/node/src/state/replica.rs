@@ -125,6 +125,12 @@ impl ReplicaDriver {
         self.is_live().then_some(&mut self.log)
     }
 
+    /// Returns the log, unless it must not receive this message yet. The leader then resends it.
+    pub(crate) fn replica_for(&mut self, message: &ReplicaMessage) -> Option<&mut Replica> {
+        let is_early = self.state.incoming().is_some_and(|it| it.is_early(message));
+        self.replica_mut().filter(|_| !is_early)
+    }
+
     /// Returns whether the replica is live, rather than recovered and waiting for its assignment.
     pub(crate) fn is_live(&self) -> bool {
         !matches!(self.state, ReplicaState::Recovered { .. })

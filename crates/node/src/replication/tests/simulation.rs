@@ -225,6 +225,11 @@ fn leader_move_dead_letters_a_refused_publish_once() {
 }
 
 #[test]
+fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
+    assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

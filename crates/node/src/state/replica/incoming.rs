@@ -77,6 +77,14 @@ impl IncomingSnapshot {
         }
     }
 
+    /// Returns whether a message is a later part, although the first is not acked yet. The leader
+    /// sends one if it takes an ack from an earlier attempt for the answer. Accepting it would lose
+    /// messages: the rebuild before the checkpoint drops a chunk, and a state replaces the slot.
+    pub(super) fn is_early(&self, message: &ReplicaMessage) -> bool {
+        matches!(self.target, ChunkTarget::AwaitingCheckpoint { .. })
+            && matches!(message, ReplicaMessage::Part(part) if part.part > 0)
+    }
+
     /// Handles a part, and returns the write for it if it is a chunk.
     pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
         match SnapshotPayload::read(&part.state) {
