@@ -73,6 +73,9 @@ impl Replica {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
+        // The leader has given up any snapshot. It must not resume: entries change the messages
+        // that this replica has reported, and make its queue drop the chunks received so far.
+        follower.incoming = None;
         follower.matched = follower.matched.max(last);
         // A new leader's commit index may be old, so its own epoch must be in the log too.
         self.is_verified |=

@@ -488,6 +488,11 @@ impl Progress {
             return;
         }
         self.backoff = Backoff::default();
+        if ack.next == 1 && *part > 0 && ack.has != snapshot.has {
+            // The follower has started over with other messages, so the parts sent do not fit.
+            *part = 0;
+            return self.request_part(now, fx);
+        }
         let before = std::mem::replace(part, ack.next);
         while let Some((_, bytes)) = snapshot.parts.pop_front_if(|(part, _)| *part < ack.next) {
             snapshot.bytes_in_flight -= bytes;
@@ -605,6 +610,31 @@ mod tests {
         assert_eq!(arrives(&mut follower, 5), [6]);
         // The follower has lost the parts that it had.
         assert_eq!(arrives(&mut follower, 0), [0]);
+    }
+
+    #[test]
+    fn snapshot_restarts_if_the_follower_reports_other_messages() {
+        let (now, at) = (Timestamp(1_000), Position::default());
+        let (queue, node, rid, epoch) = (QueueId(1), NodeId(2), ReplicaId(2), Epoch(1));
+        let (leader, cfg) = (NodeId(1), ConfigVersion(1));
+        let header = LeaderHeader { queue, epoch, leader, cfg, commit: OpIndex(0) };
+        let mut follower = Progress::new(node, rid, OpIndex(0), now);
+        follower.begin_snapshot(at, Vec::new(), now);
+        // Sends a part if it is due, receives an ack, and returns the resulting request.
+        let mut exchange = |part: u32, next: u32, has: RetainedPositions| {
+            let (next_part, mut fx) = (NextPart::OnArrival, Effects::default());
+            let prepared = PreparedPart { at, part, next_part, natural: false, state: [].into() };
+            follower.send_part(header, prepared, now, &mut fx);
+            let ack = SnapshotAck { queue, node, rid, epoch, at, next, has };
+            follower.on_snapshot_ack(&ack, now, &mut fx);
+            fx.supplies.pop().map(|read| (read.part, read.has))
+        };
+        assert_eq!(exchange(0, 1, vec![(0, 7)]), Some((1, vec![(0, 7)])));
+        assert_eq!(exchange(1, 1, vec![(0, 7)]), None);
+        assert!(matches!(exchange(1, 1, vec![(0, 3)]), Some((0, _))));
+        // The chunk that was cut for the first answer does not count.
+        assert_eq!(exchange(0, 2, Vec::new()), None);
+        assert_eq!(exchange(0, 1, vec![(0, 3)]), Some((1, vec![(0, 3)])));
     }
 
     #[test]

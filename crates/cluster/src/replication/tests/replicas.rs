@@ -3,9 +3,10 @@
 use super::super::leader::REJOIN_DELAY_MS;
 use super::super::{
     APPEND_BYTES_MAX, Effects, ISR_LAG_MS, NextPart, NotLeader, OpBytes, Payload, PublishRange,
-    RESEND_AFTER_MS, RecoveredReplica, Replica, ReplicaEvent, ReplicaMessage, WriteTicket,
+    RESEND_AFTER_MS, RecoveredReplica, Replica, ReplicaEvent, ReplicaMessage, SnapshotPart,
+    WriteTicket,
 };
-use crate::ids::{Epoch, Incarnation, NodeId, ProducerId};
+use crate::ids::{Epoch, Incarnation, NodeId, Position, ProducerId};
 use crate::liveness::LEASE_MS;
 use crate::metadata::tests::support::{Queues, TestMetadata, store_of};
 use crate::metadata::{ClusterCommand, SyncMode};
@@ -488,6 +489,50 @@ fn log_after_a_snapshot_in_transfer_is_retained() {
     cluster.settle();
     assert_eq!(cluster.in_sync(), [1, 2]);
     assert!(cluster.replicas[&2].log().base().index >= commit);
+}
+
+/// Gives node 2 a part of a snapshot beyond its log, and returns the part that it expects next.
+fn receive_part(cluster: &mut Cluster, epoch: Epoch, part: u32) -> u32 {
+    let follower = &cluster.replicas[&2];
+    let part = SnapshotPart {
+        queue: cluster.queue.id,
+        rid: follower.replica_id(),
+        epoch,
+        leader: NodeId(1),
+        cfg: follower.assignment().unwrap().cfg,
+        at: Position { epoch: Epoch(1), index: OpIndex(50) },
+        part,
+        last: false,
+        natural: false,
+        sessions: Vec::new(),
+        state: [].into(),
+    };
+    cluster.run(2, |replica, now, fx| replica.receive(ReplicaMessage::Part(part), now, fx));
+    let Some((_, ReplicaMessage::PartAck(ack))) = cluster.net.pop_back() else { panic!("no ack") };
+    ack.next
+}
+
+/// Returns a cluster whose follower has two parts of a snapshot, and the epoch.
+fn receiving_snapshot() -> (Cluster, Epoch) {
+    let mut cluster = Cluster::mirrored(2);
+    let (_, epoch) = cluster.leader().unwrap();
+    assert_eq!([0, 1].map(|part| receive_part(&mut cluster, epoch, part)), [1, 2]);
+    (cluster, epoch)
+}
+
+#[test]
+fn snapshot_does_not_continue_after_an_append() {
+    let (mut cluster, epoch) = receiving_snapshot();
+    cluster.publish(1, 1, 1).unwrap();
+    cluster.settle();
+    assert!(!cluster.replicas[&2].is_receiving_snapshot());
+    assert_eq!(receive_part(&mut cluster, epoch, 2), 0);
+}
+
+#[test]
+fn snapshot_does_not_continue_in_a_later_epoch() {
+    let (mut cluster, epoch) = receiving_snapshot();
+    assert_eq!(receive_part(&mut cluster, epoch.next(), 2), 0);
 }
 
 /// Returns a cluster whose manual-sync follower has rejoined after the leader compacted the entries

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leveret_cluster::ids::{NodeId, Position};
-use leveret_cluster::replication::{NextPart, Replica, SnapshotRead};
+use leveret_cluster::replication::{NextPart, Replica, RetainedPositions, SnapshotRead};
 use leveret_engine::Queue;
 use leveret_store::{ChunkIndex, ChunkKey, MessageStore, Slot, StoreError};
 
@@ -24,6 +24,8 @@ pub(crate) struct OutgoingSnapshot {
     node: NodeId,
     at: Position,
     pub(crate) stage: SnapshotStage,
+    /// The follower's messages, which the list of chunks leaves out.
+    has: RetainedPositions,
     in_flight: InFlightBytes,
     /// The number of messages sent in the current batch.
     in_batch: u64,
@@ -98,7 +100,14 @@ impl OutgoingSnapshot {
         Ok(())
     }
 
-    fn restart(&mut self) {
+    /// Has the chunks listed again if the follower reports other messages. Otherwise the list
+    /// outlasts a restart, which the follower may miss: a new list would omit the chunks deleted
+    /// since, and so give unsent chunks the numbers of received parts.
+    fn set_retained(&mut self, has: &RetainedPositions) {
+        if self.has == *has {
+            return;
+        }
+        self.has.clone_from(has);
         if let SnapshotStage::Listed { state, .. } = &self.stage {
             self.stage = SnapshotStage::Stored { state: Arc::clone(state) };
         }
@@ -137,7 +146,7 @@ impl OutgoingSnapshots {
     pub(crate) fn begin_outgoing(&mut self, total_in_flight: &Arc<AtomicUsize>) -> bool {
         let Self { outgoing, reads, .. } = self;
         let mut any = false;
-        for SnapshotRead { node, at, part, .. } in reads {
+        for SnapshotRead { node, at, part, has } in reads {
             match outgoing.iter_mut().find(|snapshot| snapshot.node == *node && snapshot.at == *at)
             {
                 None => {
@@ -150,14 +159,14 @@ impl OutgoingSnapshots {
                         node,
                         at,
                         stage,
+                        has: has.clone(),
                         in_flight,
                         in_batch: 0,
                         has_stale_keys: false,
                     });
                     any = true;
                 }
-                // The follower restarts, possibly with other messages, so list the chunks again.
-                Some(snapshot) if *part == 0 => snapshot.restart(),
+                Some(snapshot) if *part > 0 => snapshot.set_retained(has),
                 Some(_) => {}
             }
         }
@@ -212,5 +221,29 @@ impl OutgoingSnapshots {
                 snapshot.stage = SnapshotStage::Stored { state: Arc::clone(state) };
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_are_listed_again_only_if_the_follower_has_other_messages() {
+        let (node, at) = (NodeId(2), Position::default());
+        let mut snapshots = OutgoingSnapshots::default();
+        let mut keeps_list = |part: u32, has: Vec<(u8, u64)>| {
+            snapshots.request(vec![SnapshotRead { node, at, part, has }]);
+            snapshots.begin_outgoing(&Arc::new(AtomicUsize::new(0)));
+            let is_listed = snapshots.chunks_for(node).is_some();
+            snapshots.outgoing[0].stage =
+                SnapshotStage::Listed { state: [].into(), chunks: Vec::new() };
+            is_listed
+        };
+        assert!(!keeps_list(1, vec![(0, 7)]));
+        assert!(keeps_list(0, Vec::new()));
+        assert!(keeps_list(1, vec![(0, 7)]));
+        assert!(!keeps_list(1, vec![(0, 3)]));
+        assert!(keeps_list(2, vec![(0, 3)]));
     }
 }
