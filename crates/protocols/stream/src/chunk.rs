@@ -87,7 +87,8 @@ impl Chunk {
 
     /// Returns whether the first message of `run` can be added.
     pub(crate) fn is_continued_by(&self, run: &Delivery, out: &Output) -> bool {
-        let is_unwritten = out.total() == self.end && out.len() as u64 >= self.end - self.start;
+        let is_unwritten =
+            out.total() == self.end && out.len_in_memory() as u64 >= self.end - self.start;
         let has_room =
             !self.is_full && self.n_entries < u16::MAX && self.data_bytes() < CHUNK_BYTES_MAX;
         is_unwritten && has_room && run.first_seq.index() == self.next_offset

@@ -114,6 +114,8 @@ fn chunk_ends_at_its_count_its_size_and_its_first_written_byte() {
         let mut chunk = Chunk::open(0, None, &run, &mut out);
         chunk.extend(&mut run, u32::MAX, &mut Default::default(), &mut out);
         let is_open = chunk.is_continued_by(&run, &out);
+        out.release(1);
+        assert!(!chunk.is_continued_by(&run, &out), "a byte on disk cannot change");
         out.advance(1);
         assert!(!chunk.is_continued_by(&run, &out));
         (n - run.n, is_open)
