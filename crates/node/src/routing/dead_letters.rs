@@ -198,7 +198,8 @@ impl DeadLetterRouter {
             });
         }
         let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
-        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange);
+        let body_bytes = message.block.record(0).body().len();
+        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange, body_bytes);
         let mut queue = source.queue.lock();
         if !has_room || queue.log().has_postponed_letter() {
             drop(queue);

@@ -26,8 +26,19 @@ pub(crate) struct LetterRoom<'a>(pub(crate) &'a NodeState);
 
 impl LetterRoom<'_> {
     /// Returns whether a parked letter may be routed now.
-    pub(crate) fn admits(self, vhost: &str, exchange: &str) -> bool {
-        !self.is_full() || fan_out(&self.0.topology().read(), vhost, exchange) <= NARROW_MAX
+    pub(crate) fn admits(self, vhost: &str, exchange: &str, body_bytes: usize) -> bool {
+        self.admits_body(body_bytes)
+            && (!self.is_full()
+                || fan_out(&self.0.topology().read(), vhost, exchange) <= NARROW_MAX)
+    }
+
+    /// A huge letter that is in memory already takes no turn, so it waits while another message
+    /// overdraws the budget. Its own bytes, in its queue and in that queue's log, are left out.
+    fn admits_body(self, bytes: usize) -> bool {
+        let memory = self.0.memory();
+        let limits = memory.limits();
+        bytes <= limits.huge
+            || memory.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
     }
 
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.

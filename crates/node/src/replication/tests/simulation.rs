@@ -225,6 +225,14 @@ fn leader_move_dead_letters_a_refused_publish_once() {
 }
 
 #[test]
+fn huge_letter_waits_for_another_huge_message() {
+    let case = "1798941003224:Bodies,DeduplicationExchange,ExclusiveQueue,FanoutExchange,\
+                ForwardedExchange,GiveUp,LargeMessages,MirroredTwoQueue,Paging,QuorumQueue,\
+                SlowLink,SmallBudget,SmallWindow:6,11,12,19,20,21,22,24,26,30,32";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
     assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
 }
