@@ -3,6 +3,7 @@
 //! `LEVERET_ROUNDS` their number.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod links;
 mod load;
 mod mix;
 mod nodes;
@@ -179,78 +180,6 @@ fn small_messages_reach_thousands_of_queues() {
         publisher.set_timeout(Duration::from_secs(60));
         publisher.all_confirmed(1, 1, 30);
     }
-    nodes.check_peaks();
-}
-
-#[test]
-fn shovels_take_turns_with_the_largest_messages() {
-    shovel_largest_messages(3, |queue| json!({"src-queue": queue}));
-}
-
-#[test]
-fn amqp10_shovels_reserve_memory_as_their_messages_grow() {
-    let source =
-        |queue: &str| json!({"src-protocol": "amqp10", "src-address": format!("/queues/{queue}")});
-    shovel_largest_messages(1, source);
-}
-
-fn shovel_largest_messages(n_nodes: usize, from: impl Fn(&str) -> Value) {
-    let Some(source) = Nodes::start(1, 4 * SMALL_LIMIT) else { return };
-    let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
-    let mut sender = Client::connect(source.brokers()[0]);
-    let mut client = Client::connect(nodes.brokers()[0]);
-    sender.confirms(1);
-    let queues = Vec::from_iter((0..6).map(|n| format!("q{n}")));
-    for queue in &queues {
-        sender.declare_durable(1, queue, arguments([]));
-        sender.publish_confirmed(1, &Outgoing::new("", queue, vec![0; LARGEST]));
-        client.declare_durable(1, queue, arguments([("x-queue-type", text("quorum"))]));
-    }
-    for queue in &queues {
-        let mut value = from(queue);
-        value["src-uri"] = json!(format!("amqp://guest:guest@{}", source.first().amqp));
-        value["dest-uri"] = json!("amqp://");
-        value["dest-queue"] = json!(queue);
-        let shovel = json!({"value": value});
-        let path = format!("/api/parameters/shovel/%2f/{queue}");
-        assert_eq!(nodes.http().request("PUT", &path, &shovel.to_string()).0, 201);
-    }
-    await_lengths(&mut client, &queues, 1);
-    nodes.check_peaks();
-}
-
-#[test]
-fn many_stalled_shovels_leave_room_for_a_healthy_one() {
-    let Some(source) = Nodes::start(1, 4 * SMALL_LIMIT) else { return };
-    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
-    let mut sender = Client::connect(source.brokers()[0]);
-    let mut client = Client::connect(nodes.brokers()[0]);
-    sender.confirms(1);
-    let full = json!({
-        "durable": true,
-        "arguments": {"x-max-length": 1, "x-overflow": "reject-publish"},
-    });
-    assert_eq!(nodes.http().request("PUT", "/api/queues/%2f/full", &full.to_string()).0, 201);
-    client.declare_durable(1, "healthy", arguments([]));
-    let mut shovel = |from: &str, to: &str| {
-        sender.declare_durable(1, from, arguments([]));
-        for _ in 0..12 {
-            sender.publish_confirmed(1, &Outgoing::new("", from, vec![7; 250 * KIB]));
-        }
-        let definition = json!({"value": {
-            "src-uri": format!("amqp://guest:guest@{}", source.first().amqp),
-            "src-queue": from,
-            "dest-uri": "amqp://",
-            "dest-queue": to,
-        }});
-        let path = format!("/api/parameters/shovel/%2f/{from}");
-        assert_eq!(nodes.http().request("PUT", &path, &definition.to_string()).0, 201);
-    };
-    for n in 0..90 {
-        shovel(&format!("q{n}"), "full");
-    }
-    shovel("healthy", "healthy");
-    await_lengths(&mut client, &["healthy".to_owned()], 12);
     nodes.check_peaks();
 }
 

@@ -227,6 +227,37 @@ impl Session {
     /// [`Self::can_send`] does not hold.
     #[inline]
     pub fn send_frame(&mut self, link: LinkIndex, parts: &[&[u8]], out: &mut BytesMut) -> bool {
+        let bytes_max = self.sent_frame_bytes_max;
+        self.transfer(link, out, |delivery, offset, out| {
+            delivery.put_frame(out, parts, offset, bytes_max)
+        })
+    }
+
+    /// Like [`Self::send_frame`], for a message of `total` bytes of which `put` appends a range.
+    #[doc(hidden)]
+    pub fn send_frame_with(
+        &mut self,
+        link: LinkIndex,
+        total: usize,
+        out: &mut BytesMut,
+        put: impl FnOnce(Range<usize>, &mut BytesMut),
+    ) -> bool {
+        let bytes_max = self.sent_frame_bytes_max;
+        self.transfer(link, out, |delivery, offset, out| {
+            let end = offset + delivery.put_head(out, total - offset, bytes_max);
+            put(offset..end, out);
+            (end < total).then_some(end)
+        })
+    }
+
+    /// Counts a frame. `put` appends it from an offset on, and returns the offset of the next.
+    #[inline]
+    fn transfer(
+        &mut self,
+        link: LinkIndex,
+        out: &mut BytesMut,
+        put: impl FnOnce(Delivery<'_>, usize, &mut BytesMut) -> Option<usize>,
+    ) -> bool {
         assert!(self.can_send(link), "the caller waits for credit");
         let handle = link as u32;
         let link = &mut self.links[link];
@@ -239,7 +270,7 @@ impl Session {
         let tag = &id.to_be_bytes();
         let settled = link.is_presettled;
         let delivery = Delivery { channel: CHANNEL, handle, id, tag, message_format: 0, settled };
-        link.sent_bytes = delivery.put_frame(out, parts, offset, self.sent_frame_bytes_max);
+        link.sent_bytes = put(delivery, offset, out);
         self.windows.count_sent(out);
         link.sent_bytes.is_none()
     }
@@ -274,9 +305,15 @@ impl Session {
     /// Returns the tag of the message that has partly arrived on a link, and its bytes so far.
     #[doc(hidden)]
     #[must_use]
-    pub fn partial_message(&self, link: LinkIndex) -> Option<(u64, usize)> {
+    pub fn partial_message(&self, link: LinkIndex) -> Option<(u64, &[u8])> {
         let link = self.links.get(link)?;
-        Some((link.arriving()?, link.arrived_bytes()))
+        Some((link.arriving()?, link.arrived()))
+    }
+
+    /// Frees those bytes, which the caller has copied. The message's event has only the later ones.
+    #[doc(hidden)]
+    pub fn release_partial_message(&mut self, link: LinkIndex) {
+        self.links[link].release_arrived();
     }
 
     /// Settles received messages by their tags.

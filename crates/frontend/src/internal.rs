@@ -130,11 +130,11 @@ impl LocalClient {
         }
     }
 
-    /// Returns the size of a link's next request.
-    #[must_use]
-    pub fn next_request_bytes(&self) -> usize {
-        let lane = self.next_channel().map(|channel| &self.lanes[usize::from(channel) - 1]);
-        lane.and_then(|lane| lane.requests.front()).map_or(0, Request::n_bytes)
+    /// Blocks the connection during an alarm, as the publish that is about to follow would.
+    pub fn announce_publish(&mut self) {
+        if let Some(reason) = self.core.alarm.on_publish() {
+            self.blocked_reason = Some(reason);
+        }
     }
 
     /// Like [`Self::submit`], for any channel. A pending call delays only its own channel.

@@ -15,6 +15,7 @@ mod held_close;
 mod leased;
 mod memory;
 mod pause;
+mod ready;
 mod session;
 mod silence;
 mod waiting_declares;

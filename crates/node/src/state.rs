@@ -77,7 +77,7 @@ pub(crate) use self::connections::{
     ConnectionDetails, ConnectionHandle, SentTotals, UnconfirmedCharge,
 };
 pub(crate) use self::consumer::{
-    DeliveryGate, PROTOCOL_ARGUMENT, ProxyConsumer, UnreadCharge, decode_delivery, weight,
+    DeliveryGate, PROTOCOL_ARGUMENT, ProxyConsumer, Taking, UnreadCharge, decode_delivery, weight,
     window_step_bytes,
 };
 pub use self::demand::{DemandObserver, DemandWatch};

@@ -5,6 +5,7 @@ mod host;
 mod planner;
 mod restored;
 mod runtime;
+mod scratch;
 mod session;
 mod sockets;
 

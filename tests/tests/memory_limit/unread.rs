@@ -38,6 +38,29 @@ fn workers_publish_their_results_before_they_read_their_jobs() {
 }
 
 #[test]
+fn busy_workers_of_another_nodes_queue_stop_no_other_consumer() {
+    const N_JOBS: u8 = 3;
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let job = |number: u8| [vec![number], pattern(6 * MIB)].concat();
+    let mut publisher = Client::connect(nodes.brokers()[1]);
+    publisher.confirms(1);
+    let mut workers = Vec::new();
+    for queue in (0..12).map(|n| format!("jobs{n}")) {
+        publisher.declare_durable(1, &queue, FieldTable::default());
+        let mut worker = Client::connect(nodes.brokers()[0]);
+        worker.consume(1, &queue, "", false);
+        workers.push(worker);
+        for number in 0..N_JOBS {
+            publisher.publish_confirmed(1, &Outgoing::new("", &queue, job(number)));
+        }
+    }
+    for worker in workers.iter_mut().rev() {
+        assert!((0..N_JOBS).all(|number| worker.next_message(1).body == job(number)));
+    }
+    nodes.check_peaks();
+}
+
+#[test]
 fn direct_replies_beyond_the_budget_wait_for_their_reader() {
     const N_CALLS: usize = 20;
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
@@ -111,15 +134,13 @@ fn hundreds_of_stalled_consumers_of_another_nodes_stream_stop_no_other() {
 }
 
 #[test]
-fn deliveries_from_another_node_resume_after_thousands_of_stalled_consumers() {
+fn thousands_of_stalled_consumers_of_another_nodes_stream_stop_no_other() {
     let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
     let body = pattern(32_000);
     fill_stream(&nodes, &body);
-    let stalled = [(); 16].map(|()| subscribe(&nodes, 500));
+    let _stalled = [(); 16].map(|()| subscribe(&nodes, 500));
     await_consumers(&nodes, 8000);
     let mut reader = subscribe(&nodes, 1);
-    await_consumers(&nodes, 8001);
-    drop(stalled);
     for _ in 0..N_EVENTS {
         assert!(reader.next_message(1).body == body);
     }

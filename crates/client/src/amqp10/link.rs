@@ -78,6 +78,8 @@ pub(super) struct Link {
     /// The tag of an incomplete message, and whether it is settled.
     arriving: Option<(u64, bool)>,
     received: Vec<u8>,
+    /// The size of the part of that message before `received`.
+    released_bytes: usize,
 }
 
 impl Link {
@@ -95,6 +97,7 @@ impl Link {
             sent_bytes: None,
             arriving: None,
             received: Vec::new(),
+            released_bytes: 0,
         }
     }
 
@@ -174,8 +177,13 @@ impl Link {
     }
 
     /// Returns the bytes that have arrived of that message.
-    pub(super) fn arrived_bytes(&self) -> usize {
-        self.received.len()
+    pub(super) fn arrived(&self) -> &[u8] {
+        &self.received
+    }
+
+    /// Frees those bytes. They still count towards the size of the message.
+    pub(super) fn release_arrived(&mut self) {
+        self.released_bytes += std::mem::take(&mut self.received).len();
     }
 
     /// Adds a frame to the message `tag`. After the last, returns whether that is settled, and all
@@ -195,6 +203,7 @@ impl Link {
         if earlier.is_none() {
             self.count_delivery();
             self.received.clear();
+            self.released_bytes = 0;
         }
         if transfer.aborted {
             return Ok(None);
@@ -202,7 +211,7 @@ impl Link {
         if let Some(format @ 1..) = transfer.message_format {
             return Err(Error::UnknownFormat(format));
         }
-        if self.received.len() + payload.len() > bytes_max {
+        if self.released_bytes + self.received.len() + payload.len() > bytes_max {
             return Err(Error::MessageTooLarge(bytes_max));
         }
         let is_settled = transfer.settled == Some(true) || earlier.is_some_and(|(_, it)| it);

@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use leveret_codec::{ReplyCode, short_string};
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::Sections;
@@ -208,10 +207,10 @@ impl Channel {
         mandatory: bool,
         context: &mut Context<'_, B>,
     ) -> Result<(), ErrorReply> {
-        let copy;
+        let owned;
         let body = if packed.body().len() >= BODY_BY_REFERENCE {
-            copy = Bytes::copy_from_slice(packed.body());
-            Body::Shared(&copy)
+            owned = packed.owned_body();
+            Body::Shared(&owned)
         } else {
             Body::Inline(packed.body())
         };

@@ -9,6 +9,9 @@ use leveret_model::Delivery;
 
 use crate::subscriber::Outgoing;
 
+/// The size above which a body is nearly all of its buffer.
+const SHARED_BODY_BYTES_MIN: usize = 1 << 20;
+
 /// A message to publish: its extension sections, encoded address, properties and body in one
 /// buffer. A clone shares that buffer.
 #[derive(Clone, Debug, Default)]
@@ -63,6 +66,15 @@ impl PackedMessage {
     #[must_use]
     pub fn body(&self) -> &[u8] {
         &self.bytes[self.body_at as usize..]
+    }
+
+    /// Returns the payload for a queue. A small one is copied, or it would keep the buffer alive.
+    pub(super) fn owned_body(&self) -> Bytes {
+        if self.body().len() > SHARED_BODY_BYTES_MIN {
+            self.bytes.slice(self.body_at as usize..)
+        } else {
+            Bytes::copy_from_slice(self.body())
+        }
     }
 }
 

@@ -3,11 +3,10 @@
 //! The other nodes requeue the messages of a node that is paused or cut off. Its copies of them,
 //! in the inboxes of proxied consumers and in unwritten output, must not reach a client afterwards.
 
-use std::collections::VecDeque;
-
 use leveret_engine::Timestamp;
 use leveret_frontend::Output;
 
+use super::ready::ReadyConsumers;
 use crate::state::{NodeState, Ready};
 
 /// Whether the output of a session may be written to its socket.
@@ -70,12 +69,7 @@ impl LeasedDeliveries {
 
     /// Returns the parked notifications to the front of `ready` if the node serves clients.
     #[inline]
-    pub(super) fn unpark(
-        &mut self,
-        state: &NodeState,
-        ready: &mut VecDeque<Ready>,
-        now: Timestamp,
-    ) {
+    pub(super) fn unpark(&mut self, state: &NodeState, ready: &mut ReadyConsumers, now: Timestamp) {
         if !self.parked.is_empty() && serves_proxied(state, now) {
             std::mem::take(&mut self.parked).into_iter().rev().for_each(|it| ready.push_front(it));
         }

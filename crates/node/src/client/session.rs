@@ -5,13 +5,12 @@
 //! [`ClientSession::run`] when it is woken, and writes [`ClientSession::output`]. No method waits
 //! for IO.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_engine::Timestamp;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
-use leveret_engine::{Budget, Delivery, Timestamp};
 use leveret_frontend::contract::{Broker as _, Event, Protocol};
 use leveret_frontend::{
     Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Output, Put, Watchers,
@@ -22,22 +21,17 @@ use super::broker::NodeBroker;
 use super::gate::PublishGate;
 use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
-use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader, output_high};
+use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader};
 use super::pause::Pause;
+use super::ready::{ReadyConsumers, Recipient};
 use super::silence::SilenceTimer;
 use super::{ClientServices, errands, handshake};
-use crate::state::{ConnectionHandle, LocalMail, Mail, Ready, Retry, Source, Turn};
+use crate::state::{ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
 use crate::stats::{Growth, Sender};
-
-/// The bytes that one consumer may add to the output before the next ready one is served.
-const SHARE_BYTES: usize = 128 * 1024;
 
 /// The unwritten output from which a connection's send timeout runs although it waits for memory.
 /// Its client may be stuck in a write, while its unread deliveries hold that very memory.
 const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
-
-/// The most records per take, which bounds how long a queue's lock is held.
-const SHARE_RECORDS: u32 = 8192;
 
 /// More input than the two ends of a socket usually hold, in bytes. A client that never pauses has
 /// caught up after that much.
@@ -50,10 +44,9 @@ pub struct ClientSession<P> {
     handle: Arc<ConnectionHandle>,
     batches: Batches,
     local: LocalMail,
-    ready: VecDeque<Ready>,
+    ready: ReadyConsumers,
     leased: LeasedDeliveries,
     mail: Mail,
-    deliveries: Vec<Delivery>,
     /// A settings version, and whether the vhost's firehose was enabled at that version.
     traced: (u64, bool),
     /// The time of the session's last activity.
@@ -86,10 +79,9 @@ impl<P: Protocol> ClientSession<P> {
             handle,
             batches: Batches::default(),
             local: LocalMail::default(),
-            ready: VecDeque::new(),
+            ready: ReadyConsumers::default(),
             leased: LeasedDeliveries::default(),
             mail: Mail::default(),
-            deliveries: Vec::new(),
             traced: (0, false),
             now: Timestamp(0),
             pause: Pause::default(),
@@ -134,7 +126,7 @@ impl<P: Protocol> ClientSession<P> {
             self.handle.presence.note_caught_up(self.services.state.n_interruptions(), now);
         }
         self.note_input(input.len() - used);
-        self.deliver(now);
+        self.deliver(Taking::ForClient, now);
         used
     }
 
@@ -142,11 +134,43 @@ impl<P: Protocol> ClientSession<P> {
     /// `waker` is woken when more mail arrives.
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
         self.handle_mail(now, waker);
-        self.deliver(now);
+        self.deliver(Taking::ForClient, now);
         if let Some(unparsed) = self.memory.unparsed() {
             self.reserve_memory(unparsed, now, waker);
         }
         self.note_output(now);
+    }
+
+    /// Stops or resumes deliveries, for a client within the process.
+    #[doc(hidden)]
+    pub fn pause_deliveries(&mut self, is_paused: bool) {
+        self.ready.is_paused = is_paused;
+    }
+
+    /// Returns whether deliveries from other nodes wait for room in the output.
+    #[doc(hidden)]
+    pub fn has_proxied_deliveries(&self) -> bool {
+        self.ready.has_proxied()
+    }
+
+    /// Returns whether the node's clients have left so many deliveries from other nodes unread that
+    /// they may hold up others.
+    #[doc(hidden)]
+    pub fn is_node_crowded(&self) -> bool {
+        self.services.origin.gate().is_crowded()
+    }
+
+    /// On a crowded node, adds some of those deliveries to the output, for the caller to move to
+    /// disk. They count as unread for their leaders. Returns whether the output has grown.
+    #[doc(hidden)]
+    #[cold]
+    pub fn deliver_for_disk(&mut self, now: Timestamp) -> bool {
+        let before = self.out.total();
+        if self.has_proxied_deliveries() && self.is_node_crowded() {
+            self.leased.begin(&self.services.state, &self.out);
+            self.deliver(Taking::ForDisk, now);
+        }
+        self.out.total() > before
     }
 
     /// Counts the memory of the output. Call it after [`Output::release`].
@@ -279,7 +303,7 @@ impl<P: Protocol> ClientSession<P> {
         if self.awaits_turn() {
             self.continue_publishing(now);
         }
-        append_ready(&mut self.ready, &mut self.mail.ready);
+        self.ready.append(&mut self.mail.ready);
         for retry in std::mem::take(&mut self.mail.retries) {
             self.retry(retry, now);
         }
@@ -373,8 +397,9 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     /// Pauses the input if the node has no room for the publishes of another turn.
+    #[doc(hidden)]
     #[inline]
-    fn waits_at_gate(&mut self, now: Timestamp) -> bool {
+    pub fn waits_at_gate(&mut self, now: Timestamp) -> bool {
         if !self.is_gate_closed() || self.is_finishing || !self.is_open() {
             return false;
         }
@@ -521,7 +546,7 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether [`ClientSession::run`] can encode deliveries or process deferred input now.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() && self.out.len() < output_high(self.services.state.memory())
+        self.ready.has_work(&self.services.state, &self.out)
             || self.can_resume_input()
             || self.can_continue(self.now)
     }
@@ -622,7 +647,7 @@ impl<P: Protocol> ClientSession<P> {
             let messages = self.connection.counters().messages;
             self.leased.note_fetched(messages.get + messages.get_no_ack, &self.out);
         }
-        append_ready(&mut self.ready, &mut self.local.ready);
+        self.ready.append(&mut self.local.ready);
         self.refresh_report(now);
         result
     }
@@ -682,7 +707,7 @@ impl<P: Protocol> ClientSession<P> {
         result
     }
 
-    fn deliver(&mut self, now: Timestamp) {
+    fn deliver(&mut self, taking: Taking, now: Timestamp) {
         self.leased.unpark(&self.services.state, &mut self.ready, now);
         if self.ready.is_empty() {
             return;
@@ -691,69 +716,17 @@ impl<P: Protocol> ClientSession<P> {
         self.refresh_settings();
         let watchers =
             Watchers { firehose: self.traced.1, traces: self.services.stats.spans().sampler() };
-        let watched = !watchers.is_none();
         let mut tapped = Vec::new();
         let start = self.out.total();
-        let protocol = self.handle.other_protocol();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
-        // Serve each consumer once, so that the client can process this output while more is
-        // encoded.
-        let high = output_high(self.services.state.memory());
-        let share = if self.ready.len() == 1 { high } else { SHARE_BYTES };
-        for _ in 0..self.ready.len() {
-            let room = high.saturating_sub(self.out.len());
-            if room == 0 {
-                break;
-            }
-            let Some(entry) = self.ready.pop_front() else { break };
-            if matches!(entry.source, Source::Proxy(_))
-                && self.leased.must_park(&self.services.state, now)
-            {
-                self.leased.park(entry);
-                continue;
-            }
-            let bytes = room.min(share);
-            let budget = Budget { records: SHARE_RECORDS, bytes: bytes as u32 };
-            let taken = &mut self.deliveries;
-            let more = match &entry.source {
-                Source::Queue(cell) => {
-                    self.services.executor.with_queue(cell, &mut turn, |queue, fx| {
-                        let counted = protocol.map(|name| (name, *queue.stats()));
-                        let more = queue.take_in_order(entry.consumer, budget, now, taken, fx);
-                        if let Some((name, before)) = counted {
-                            self.services.stats.deliveries().add_taken(name, queue, &before);
-                        }
-                        more
-                    })
-                }
-                Source::Proxy(consumer) => {
-                    self.services.origin.consumers().take_deliveries(consumer, budget, taken)
-                }
-            };
-            let is_leased = !self.deliveries.is_empty()
-                && !matches!(&entry.source, Source::Queue(cell) if !cell.replica.is_present());
-            for delivery in self.deliveries.drain(..) {
-                if !self.connection.deliver(&delivery, &mut self.out) {
-                    self.services.origin.settles().requeue_undelivered(
-                        &entry.source,
-                        &delivery,
-                        &mut turn,
-                    );
-                } else if watched {
-                    tapped.push(delivery);
-                }
-            }
-            if is_leased {
-                self.leased.mark(&self.out);
-            }
-            match entry.source {
-                _ if !more => {}
-                Source::Queue(_) => self.ready.push_back(entry),
-                // Stay at the front: the next delivery may be for another consumer on the same
-                // channel.
-                Source::Proxy(_) => self.ready.push_front(entry),
-            }
-        }
+        let recipient = Recipient {
+            connection: &mut self.connection,
+            protocol: self.handle.other_protocol(),
+            out: &mut self.out,
+            leased: &mut self.leased,
+            tapped: (!watchers.is_none()).then_some(&mut tapped),
+        };
+        self.ready.serve(taking, &self.services, recipient, &mut turn);
         self.out.mark_deliveries(start);
         self.services.dispatcher.finish(&mut turn);
         if !tapped.is_empty() {
@@ -764,7 +737,7 @@ impl<P: Protocol> ClientSession<P> {
         if self.handle.uses_credit() {
             self.report_delivered(now);
         }
-        append_ready(&mut self.ready, &mut self.local.ready);
+        self.ready.append(&mut self.local.ready);
         self.refresh_report(now);
     }
 
@@ -785,14 +758,6 @@ impl<P: Protocol> ClientSession<P> {
             self.traced = (version, self.connection.is_traced(&topology));
             self.connection.refresh_settings(&topology);
         }
-    }
-}
-
-/// Appends `new` to `ready`. Most turns have none, and draining an empty list is not free.
-#[inline]
-fn append_ready(ready: &mut VecDeque<Ready>, new: &mut Vec<Ready>) {
-    if !new.is_empty() {
-        ready.extend(new.drain(..));
     }
 }
 

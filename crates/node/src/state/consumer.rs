@@ -85,6 +85,15 @@ struct Inbox {
     cancelled: bool,
 }
 
+/// The reason why a connection takes deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taking {
+    /// Its client has read the earlier ones.
+    ForClient,
+    /// It moves them out of the memory. Their window stays used, so that no others replace them.
+    ForDisk,
+}
+
 /// The follow-up work after [`ProxyConsumer::take`].
 #[derive(Default)]
 pub(crate) struct TakeOutcome {
@@ -112,6 +121,10 @@ pub(crate) struct Arrival {
 }
 
 impl Inbox {
+    fn take_window(&mut self) -> Option<u64> {
+        (self.passed >= window_step_bytes()).then(|| std::mem::take(&mut self.passed))
+    }
+
     /// Discards the deliveries that the client has not taken, and returns their positions.
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
@@ -314,7 +327,12 @@ impl ProxyConsumer {
     }
 
     /// Moves the oldest delivery to `out`, or as much of it as the budget and channel credit allow.
-    pub(crate) fn take(&self, budget: Budget, out: &mut Vec<Delivery>) -> TakeOutcome {
+    pub(crate) fn take(
+        &self,
+        budget: Budget,
+        taking: Taking,
+        out: &mut Vec<Delivery>,
+    ) -> TakeOutcome {
         let mut inbox = self.inbox.lock();
         let inbox = &mut *inbox;
         let mut taken = TakeOutcome { leader: inbox.leader, ..TakeOutcome::default() };
@@ -360,10 +378,16 @@ impl ProxyConsumer {
             inbox.unacked.insert(row(range));
         }
         out.push(part);
-        if inbox.passed >= window_step_bytes() {
-            taken.room = Some(std::mem::take(&mut inbox.passed));
+        if taking == Taking::ForClient {
+            taken.room = inbox.take_window();
         }
         taken
+    }
+
+    /// Takes the bytes of window that are due to return, and returns them with their leader.
+    pub(crate) fn take_window(&self) -> Option<(NodeId, u64)> {
+        let mut inbox = self.inbox.lock();
+        Some((inbox.leader?, inbox.take_window()?))
     }
 
     /// Returns the outstanding flow of a consumer in credit mode.

@@ -14,7 +14,7 @@ use leveret_frontend::contract::{Broker, Call, Event};
 
 use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
-use crate::state::{ConnectionHandle, Endpoints, LocalMail, Mail, Source, Turn};
+use crate::state::{ConnectionHandle, Endpoints, LocalMail, Mail, Source, Taking, Turn};
 
 /// A connection with one channel on one node.
 pub(crate) struct Client {
@@ -300,7 +300,12 @@ impl Client {
                     }
                     Source::Proxy(consumer) => {
                         let consumers = self.node.origin().consumers();
-                        while consumers.take_deliveries(consumer, budget, &mut taken) {}
+                        while consumers.take_deliveries(
+                            consumer,
+                            budget,
+                            Taking::ForClient,
+                            &mut taken,
+                        ) {}
                     }
                 }
                 self.node.dispatcher().finish(&mut turn);

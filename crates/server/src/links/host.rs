@@ -1,5 +1,6 @@
 //! [`Host`] for the links of this node: connections to the local broker, and their permissions.
 
+use super::scratch;
 use super::session::LinkSession;
 use super::sockets::{LinkSockets, Tenancy};
 use crate::admin::process_view::ProcessView;
@@ -15,11 +16,12 @@ use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::{BoxFuture, LinkId, LinkKind};
 use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
-use leveret_frontend::memory::{Holder, MemoryBudget, MemoryUse, Reservation};
+use leveret_frontend::memory::MemoryBudget;
 use leveret_links::plan::SHOVEL;
-use leveret_links::{Host, Identity, LinkError, LocalSession, Services};
+use leveret_links::{Host, Identity, LinkError, LocalSession, ScratchFile, Services};
 use leveret_node::{DemandWatch, Endpoints, Node};
 use parking_lot::Mutex;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{oneshot, watch};
@@ -97,7 +99,7 @@ impl LocalBroker {
     }
 
     /// Opens a connection. Without a `user`, it logs in like any client.
-    fn connect(&self, user: Option<Arc<User>>, loopback: bool) -> LinkSession {
+    fn connect(&self, vhost: &str, user: Option<Arc<User>>, loopback: bool) -> LinkSession {
         let number = self.n_connections.fetch_add(1, Ordering::Relaxed) + 1;
         let address = format!("{PEER_PREFIX}{number}");
         let local = self.view.name();
@@ -114,6 +116,7 @@ impl LocalBroker {
         let session = self.node.open_session(peer, endpoints, self.clock.now());
         LinkSession::new(
             session,
+            vhost.into(),
             Arc::clone(self.node.memory()),
             Arc::clone(&self.clock),
             span,
@@ -256,7 +259,7 @@ impl Services for LinkHost {
         if let Some(user) = user.as_mut().filter(|user| user.has_tag("administrator")) {
             user.tags.push("impersonator".into());
         }
-        Ok(Box::new(self.broker.connect(user.map(Arc::new), self.is_loopback())))
+        Ok(Box::new(self.broker.connect(&self.id.vhost, user.map(Arc::new), self.is_loopback())))
     }
 
     fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError> {
@@ -280,10 +283,11 @@ impl Services for LinkHost {
         self.broker.node.memory().limits().overdraft
     }
 
-    fn reservation(&self) -> Option<Reservation> {
-        let mut reservation = self.broker.node.memory().reservation(MemoryUse::Uploads, None);
-        reservation.assign(Holder::Vhost(&self.id.vhost));
-        Some(reservation)
+    fn scratch_file(&self) -> io::Result<Box<dyn ScratchFile>> {
+        let directory = self.broker.node.resources().spool_directory();
+        scratch::create(
+            directory.ok_or_else(|| io::Error::other("the node has no data directory"))?,
+        )
     }
 
     fn stores_progress(&self) -> bool {

@@ -1,12 +1,11 @@
 //! [`LinkSession`]: the node's side of a link's local connection. It has no task of its own; the
 //! link runs it whenever it polls that connection.
 
-use crate::admin::internal_client::memory_wait::MemoryWait;
 use crate::clock::Clock;
 use crate::net::connection_log::SpanFields;
 use crate::net::deadline::Deadline;
 use leveret_frontend::LocalClient;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{Holder, MemoryBudget, MemoryUse, Reservation};
 use leveret_links::{LinkError, LocalSession};
 use leveret_node::{ClientSession, OutputState};
 use std::future::poll_fn;
@@ -33,7 +32,8 @@ struct Driver {
     clock: Arc<Clock>,
     timer: Deadline,
     memory: Arc<MemoryBudget>,
-    memory_wait: MemoryWait,
+    /// The link's vhost, for which its reservations count.
+    vhost: Box<str>,
     span: Span,
     span_fields: SpanFields,
     /// Held until the node has released the connection's messages.
@@ -46,6 +46,7 @@ impl LinkSession {
     /// Wraps a new session. `connected` is dropped when it disconnects.
     pub(super) fn new(
         mut session: ClientSession<LocalClient>,
+        vhost: Box<str>,
         memory: Arc<MemoryBudget>,
         clock: Arc<Clock>,
         span: Span,
@@ -59,7 +60,7 @@ impl LinkSession {
             clock,
             timer: Deadline::default(),
             memory,
-            memory_wait: MemoryWait::default(),
+            vhost,
             span,
             span_fields: SpanFields::default(),
             connected,
@@ -80,6 +81,29 @@ impl LocalSession for LinkSession {
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> bool {
         self.driver().poll_turn(cx)
+    }
+
+    fn announce_publish(&mut self) -> bool {
+        let driver = self.driver();
+        driver.session.protocol_mut().announce_publish();
+        let now = driver.clock.now();
+        driver.session.wants_read(now) && !driver.session.waits_at_gate(now)
+    }
+
+    fn reservation(&mut self) -> Reservation {
+        let driver = self.driver();
+        let mut reservation = driver.memory.reservation(MemoryUse::Uploads, None);
+        reservation.assign(Holder::Vhost(&driver.vhost));
+        reservation
+    }
+
+    fn pause_deliveries(&mut self, is_paused: bool) {
+        self.driver().session.pause_deliveries(is_paused);
+    }
+
+    fn deliver_for_disk(&mut self) -> bool {
+        let driver = self.driver();
+        driver.connected.is_some() && driver.session.deliver_for_disk(driver.clock.now())
     }
 
     fn take_output(&mut self) -> Result<bool, LinkError> {
@@ -120,10 +144,8 @@ impl Driver {
         let _entered = self.span.clone().entered();
         let now = self.clock.now();
         let sent = self.session.output().total();
-        let next_bytes = self.session.protocol().next_request_bytes();
-        let retry_at = self.memory_wait.retry_at(&self.memory, next_bytes, now);
         let can_receive = |session: &ClientSession<LocalClient>| {
-            retry_at.is_none() && session.protocol().has_work() && session.wants_read(now)
+            session.protocol().has_work() && session.wants_read(now)
         };
         let receives = can_receive(&self.session);
         if receives {
@@ -136,7 +158,7 @@ impl Driver {
             self.disconnect();
             return true;
         }
-        let deadline = self.session.next_deadline().into_iter().chain(retry_at).min();
+        let deadline = self.session.next_deadline();
         receives
             || self.session.output().total() > sent
             || can_receive(&self.session)

@@ -43,7 +43,7 @@ use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
 use crate::net::port_sharing::{self, Arrival, Detection, SecondaryProtocol};
 use crate::net::send_timer::SendTimer;
-use crate::net::spool::{PROBE_BYTES, READ_BYTES, Spool};
+use crate::net::spool::{PROBE_BYTES, Proxied, READ_BYTES, Spool};
 use crate::net::tls::TlsInfo;
 use crate::net::workers::{self, Socket};
 
@@ -655,16 +655,25 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Moves the unwritten output to a file if others need its memory.
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
-        let out = self.session.output();
-        if self.spool.is_none() && !Spool::is_needed(out) {
+        let is_waiting = self.session.has_proxied_deliveries();
+        if self.spool.is_none() && !is_waiting && !Spool::is_needed(self.session.output()) {
             return;
         }
+        let proxied = Proxied { is_waiting, is_crowded: self.session.is_node_crowded() };
         let spool = self.spool.get_or_insert_default();
-        if spool.is_due(out, self.node.memory(), now)
+        if spool.is_due(self.session.output(), self.node.memory(), proxied, now)
             && let Some(directory) = self.node.resources().spool_directory()
         {
-            self.stream.before_release(out);
-            if let Err(error) = workers::run_blocking(|| spool.store(out, directory, now)) {
+            let stored: io::Result<()> = workers::run_blocking(|| {
+                loop {
+                    self.stream.before_release(self.session.output());
+                    spool.store(self.session.output(), directory, now)?;
+                    if !self.session.deliver_for_disk(self.clock.now()) {
+                        return Ok(());
+                    }
+                }
+            });
+            if let Err(error) = stored {
                 warn!(%error, "cannot move unread output to disk; it stays in the memory budget");
             }
             self.session.note_output(now);

@@ -45,6 +45,15 @@ const DISK_SHARE: u64 = 4;
 static N_FILES: AtomicU64 = AtomicU64::new(0);
 static N_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// The state of the deliveries that other nodes have sent to this one.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Proxied {
+    /// Whether some of them wait behind the connection's output.
+    pub(super) is_waiting: bool,
+    /// Whether so many are unread that they may hold up other connections.
+    pub(super) is_crowded: bool,
+}
+
 /// The unread output of one connection.
 #[derive(Default)]
 pub(super) struct Spool {
@@ -68,24 +77,31 @@ impl Spool {
     }
 
     /// Returns whether to move the output now. Call it whenever some is left unwritten.
-    pub(super) fn is_due(&mut self, out: &Output, budget: &MemoryBudget, now: Timestamp) -> bool {
+    pub(super) fn is_due(
+        &mut self,
+        out: &Output,
+        budget: &MemoryBudget,
+        proxied: Proxied,
+        now: Timestamp,
+    ) -> bool {
         if out.released_len() == 0 {
             self.file = None;
         }
-        if !Self::is_needed(out) {
+        if !Self::is_needed(out) && !proxied.is_waiting {
             self.expected = None;
             return false;
         }
         let written = out.total() - out.len() as u64;
         let expected = self.expected.take_if(|(at, _)| *at <= now);
         let is_late = expected.is_some_and(|(_, position)| written < position);
-        let wait_ms = if is_late && !budget.is_exhausted() { RECHECK_MS } else { UNREAD_MS_MAX };
+        let is_short = proxied.is_crowded
+            || Self::is_needed(out) && (budget.is_exhausted() || is_late && budget.has_huge());
+        let wait_ms = if is_late && !is_short { RECHECK_MS } else { UNREAD_MS_MAX };
         self.expected.get_or_insert_with(|| (now.plus(wait_ms), out.total()));
         // The senders of returns and direct replies do not wait for their reader.
         let may_overflow =
             out.unqueued_len() >= SPOOLED_BYTES_MIN && budget.has_much_unread_output();
-        now >= self.retry_at
-            && (may_overflow || is_late && (budget.is_exhausted() || budget.has_huge()))
+        now >= self.retry_at && (may_overflow || is_late && is_short)
     }
 
     /// Moves the output to a file in `directory`. After an error the rest is still in memory.
@@ -99,8 +115,7 @@ impl Spool {
     }
 
     fn append(&mut self, out: &mut Output, directory: &Path) -> io::Result<()> {
-        let total = N_BYTES.load(Ordering::Relaxed) + out.len_in_memory() as u64;
-        scratch::check_room(directory, total * DISK_SHARE)?;
+        check_room(directory, out.len_in_memory() as u64)?;
         let unread = out.released_len() as u64;
         let spool = match &mut self.file {
             Some(spool) => spool,
@@ -132,6 +147,11 @@ impl Spool {
     }
 }
 
+/// Fails unless the files may take `bytes` more.
+fn check_room(directory: &Path, bytes: u64) -> io::Result<()> {
+    scratch::check_room(directory, (N_BYTES.load(Ordering::Relaxed) + bytes) * DISK_SHARE)
+}
+
 /// A file without a name, which counts in [`N_FILES`] and [`N_BYTES`].
 pub(crate) struct SpoolFile {
     file: File,
@@ -141,22 +161,38 @@ pub(crate) struct SpoolFile {
 impl SpoolFile {
     /// Writes `bytes` to a new file in `directory`.
     pub(crate) fn of(bytes: &[u8], directory: &Path) -> io::Result<Self> {
-        let total = N_BYTES.load(Ordering::Relaxed) + bytes.len() as u64;
-        scratch::check_room(directory, total * DISK_SHARE)?;
         let mut spool = Self::create(directory)?;
-        spool.note_written(bytes.len() as u64);
-        spool.file.write_all(bytes)?;
+        spool.grow_to(bytes.len() as u64, directory)?;
+        spool.write_at(0, bytes)?;
         Ok(spool)
+    }
+
+    /// Counts at least `len` bytes, if the disk of its `directory` has room for them.
+    pub(crate) fn grow_to(&mut self, len: u64, directory: &Path) -> io::Result<()> {
+        if len > self.len {
+            check_room(directory, len - self.len)?;
+            self.note_written(len - self.len);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        assert!(offset + bytes.len() as u64 <= self.len, "the file grows before it is written");
+        self.file.write_all_at(bytes, offset)
+    }
+
+    pub(crate) fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(bytes, offset)
     }
 
     /// Reads `len` bytes from `offset` on.
     pub(crate) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes, offset)?;
+        self.read_at(offset, &mut bytes)?;
         Ok(bytes)
     }
 
-    fn create(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         if N_FILES.load(Ordering::Relaxed) >= resources::descriptor_limit() / DESCRIPTOR_SHARE {
             return Err(io::Error::other("the open file limit is too low"));
         }
@@ -221,13 +257,19 @@ mod tests {
         let (mut spool, mut out) = (Spool::default(), Output::new());
         let budget = Arc::<MemoryBudget>::default();
         out.push_shared(budget.track(vec![0; SPOOLED_BYTES_MIN].into()));
-        assert_eq!([0, 200].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false; 2]);
+        assert_eq!(
+            [0, 200].map(|ms| spool.is_due(&out, &budget, Proxied::default(), Timestamp(ms))),
+            [false; 2]
+        );
         budget.set_limits(MemoryLimits::new(1, 0));
-        assert_eq!([699, 700].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false, true]);
+        assert_eq!(
+            [699, 700].map(|ms| spool.is_due(&out, &budget, Proxied::default(), Timestamp(ms))),
+            [false, true]
+        );
 
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
         assert_eq!((out.released_len(), budget.used()), (0, SPOOLED_BYTES_MIN));
-        assert!(!spool.is_due(&out, &budget, Timestamp(900)));
-        assert!(spool.is_due(&out, &budget, Timestamp(700 + RETRY_MS)));
+        assert!(!spool.is_due(&out, &budget, Proxied::default(), Timestamp(900)));
+        assert!(spool.is_due(&out, &budget, Proxied::default(), Timestamp(700 + RETRY_MS)));
     }
 }

@@ -16,6 +16,7 @@ mod request;
 mod wire;
 
 use std::future::poll_fn;
+use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -23,7 +24,6 @@ use std::time::Duration;
 use leveret_client::handshake::Agreed;
 use leveret_codec::amqp::{AMQPClass, channel, confirm, connection, queue};
 use leveret_codec::{FRAME_OVERHEAD, Table, Value, put_body, put_content_header, put_publish};
-use leveret_frontend::internal::PackedMessage;
 use leveret_model::Settlement;
 use leveret_model::link::Description;
 use tokio::time::{Sleep, sleep, timeout};
@@ -40,6 +40,7 @@ pub use request::{Binding, Reply, Request, table_of};
 use wire::{FRAME_BYTES_MAX, Wire};
 
 use crate::endpoint::{Endpoint, Endpoints};
+use crate::message::Message;
 use crate::{Host, LinkError};
 
 /// The time for which a broker may leave a request unanswered. The connection then fails.
@@ -240,10 +241,45 @@ impl Connection {
         self.publishing.ignores_cc && !self.knows_links
     }
 
-    /// Returns the tag and the bytes so far of an incomplete message whose size is not announced.
-    pub(crate) fn partial_message(&self) -> Option<(u64, usize)> {
+    /// Returns the bytes in memory of an incomplete message whose size is not announced.
+    pub(crate) fn partial_bytes(&self) -> Option<usize> {
         let End::Amqp10(peer) = &self.end else { return None };
-        peer.partial_message()
+        peer.partial_bytes()
+    }
+
+    /// Moves those bytes to a file. After an error they are still in memory.
+    pub(crate) fn store_partial_message(&mut self, host: &dyn Host) -> io::Result<()> {
+        let End::Amqp10(peer) = &mut self.end else { unreachable!("other ends announce sizes") };
+        peer.store_partial_message(host)
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self.end, End::Local(_))
+    }
+
+    /// Stops or resumes the deliveries of the local broker, which has no socket to fill.
+    pub(crate) fn pause_deliveries(&mut self, is_paused: bool) {
+        if let End::Local(local) = &mut self.end {
+            local.session.pause_deliveries(is_paused);
+        }
+    }
+
+    /// See [`crate::LocalSession::deliver_for_disk`].
+    pub(crate) fn deliver_for_disk(&mut self) -> bool {
+        let End::Local(local) = &mut self.end else { return false };
+        local.session.deliver_for_disk()
+    }
+
+    /// Returns whether a message needs no [`Self::poll_memory`] before it is published.
+    #[inline]
+    pub(crate) fn has_memory_for(&self, message: &Message) -> bool {
+        if let End::Local(local) = &self.end { local.has_memory_for(message) } else { true }
+    }
+
+    /// Reserves the local broker's memory until the next call. Returns whether it has.
+    pub(crate) fn poll_memory(&mut self, bytes: Option<usize>, cx: &Context<'_>) -> bool {
+        let End::Local(local) = &mut self.end else { return false };
+        local.poll_memory(bytes, cx)
     }
 
     /// Returns the description of the subject of the last call, if that was a passive declare.
@@ -507,31 +543,33 @@ impl Connection {
     #[inline]
     pub(crate) fn publish(
         &mut self,
-        message: &PackedMessage,
+        message: &Message,
         is_mandatory: bool,
         body_offset: Option<usize>,
-    ) -> Option<usize> {
+    ) -> Result<Option<usize>, LinkError> {
         let hides_cc = self.needs_cc_hidden();
         let out = match &mut self.end {
             End::Remote(wire) => &mut wire.output,
             End::Local(local) => {
-                local.publish(message, is_mandatory);
-                return None;
+                local.publish(message.load()?, is_mandatory);
+                return Ok(None);
             }
             // That end keeps the offset itself.
-            End::Amqp10(peer) => return (!peer.publish(message)).then_some(0),
+            End::Amqp10(peer) => return Ok((!peer.publish(message)?).then_some(0)),
         };
+        let body_bytes = message.body_bytes();
         if body_offset.is_none() {
-            let hidden = if hides_cc { cc::hide(message.properties()) } else { None };
-            let properties = hidden.as_deref().unwrap_or_else(|| message.properties());
-            put_publish(out, DATA_CHANNEL, message.address(), is_mandatory);
-            put_content_header(out, DATA_CHANNEL, message.body().len() as u64, properties);
+            let head = &message.packed;
+            let hidden = if hides_cc { cc::hide(head.properties()) } else { None };
+            let properties = hidden.as_deref().unwrap_or_else(|| head.properties());
+            put_publish(out, DATA_CHANNEL, head.address(), is_mandatory);
+            put_content_header(out, DATA_CHANNEL, body_bytes as u64, properties);
         }
-        let body = message.body();
         let start = body_offset.unwrap_or(0);
-        let end = body.len().min(start + self.frame_max as usize - FRAME_OVERHEAD);
-        put_body(out, DATA_CHANNEL, self.frame_max, &body[start..end]);
-        (end < body.len()).then_some(end)
+        let end = body_bytes.min(start + self.frame_max as usize - FRAME_OVERHEAD);
+        message
+            .with_body(start..end, |piece| put_body(out, DATA_CHANNEL, self.frame_max, piece))?;
+        Ok((end < body_bytes).then_some(end))
     }
 
     /// Returns the size of all that is buffered.

@@ -1,5 +1,6 @@
 //! The interface through which a link reaches the broker that runs it.
 
+use std::io;
 use std::sync::Arc;
 use std::task::Context;
 
@@ -82,6 +83,28 @@ pub trait LocalSession: Send {
     /// Fails if they include deliveries that may have gone to other consumers. The connection has
     /// ended then.
     fn take_output(&mut self) -> Result<bool, LinkError>;
+    /// Returns whether the broker would process a publish now. An alarm blocks the connection.
+    fn announce_publish(&mut self) -> bool;
+    /// Returns an empty place in the node's memory budget.
+    fn reservation(&mut self) -> leveret_frontend::memory::Reservation;
+    /// Stops or resumes deliveries, which meanwhile stay in their queue.
+    fn pause_deliveries(&mut self, is_paused: bool);
+    /// Delivers messages that another node has sent already, if they hold up other consumers.
+    /// Returns whether it has.
+    fn deliver_for_disk(&mut self) -> bool;
+}
+
+/// A temporary file, which ends when it is dropped.
+#[doc(hidden)]
+pub trait ScratchFile: Send + Sync {
+    /// Creates an empty file on the same disk.
+    fn another(&self) -> io::Result<Box<dyn ScratchFile>>;
+    /// Claims disk space for at least `bytes` in all.
+    fn grow_to(&mut self, bytes: usize) -> io::Result<()>;
+    /// Writes within the claimed space.
+    fn write_at(&self, offset: usize, bytes: &[u8]) -> io::Result<()>;
+    /// Fills `bytes` with written ones.
+    fn read_at(&self, offset: usize, bytes: &mut [u8]) -> io::Result<()>;
 }
 
 /// The server's local connections, its descriptor budget, and its storage for one link.
@@ -109,10 +132,11 @@ pub trait Services: Send + Sync {
     fn message_bytes_max(&self) -> usize {
         usize::MAX
     }
-    /// Returns an empty place in the node's memory budget, if it has one.
-    fn reservation(&self) -> Option<leveret_frontend::memory::Reservation> {
-        None
-    }
+    /// Creates an empty temporary file.
+    ///
+    /// # Errors
+    /// Fails if the node has no data directory, or no descriptor for the file.
+    fn scratch_file(&self) -> io::Result<Box<dyn ScratchFile>>;
     /// Returns whether the feature level allows [`Self::store_progress`].
     fn stores_progress(&self) -> bool;
     /// Returns the shovel's stored progress.

@@ -17,6 +17,7 @@ mod legacy;
 mod limits;
 mod link;
 mod log;
+mod message;
 pub mod placement;
 pub mod plan;
 mod renamed;
@@ -29,7 +30,7 @@ pub mod transfer;
 
 pub use defect::defect;
 pub use error::LinkError;
-pub use host::{Host, Identity, LocalSession, Services, Transport};
+pub use host::{Host, Identity, LocalSession, ScratchFile, Services, Transport};
 pub use link::{Ending, Link, LinkContext, StopSignal};
 pub use shovel::Shovel;
 pub use status::LinkStatus;

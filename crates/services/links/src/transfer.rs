@@ -14,7 +14,6 @@ mod outage;
 mod progress;
 mod publisher;
 pub(crate) mod rewrite;
-mod room;
 mod session;
 mod share;
 pub(crate) mod stream;

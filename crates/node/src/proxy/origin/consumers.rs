@@ -23,8 +23,8 @@ use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{Followed, ProxyTable, QueueProxy};
 use crate::remote::RemoteClients;
 use crate::state::{
-    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Turn, UnreadCharge,
-    ranges_of, row,
+    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Taking, Turn,
+    UnreadCharge, ranges_of, row,
 };
 
 /// Serves the local consumers of queues that another node leads.
@@ -84,9 +84,10 @@ impl ProxyConsumers {
         &self,
         consumer: &ProxyConsumer,
         budget: Budget,
+        taking: Taking,
         out: &mut Vec<Delivery>,
     ) -> bool {
-        let taken = consumer.take(budget, out);
+        let taken = consumer.take(budget, taking, out);
         let queue = consumer.queue;
         let id = consumer.spec.id;
         if let Some(leader) = taken.leader {
@@ -107,6 +108,15 @@ impl ProxyConsumers {
             }
         }
         taken.more
+    }
+
+    /// Returns the window that [`Taking::ForDisk`] has withheld to the consumer's leader.
+    pub(crate) fn return_window(&self, consumer: &ProxyConsumer) {
+        if let Some((leader, bytes)) = consumer.take_window() {
+            let room =
+                ProxyRequest::Room { queue: consumer.queue, consumer: consumer.spec.id, bytes };
+            self.peers.send_request(leader, room);
+        }
     }
 
     /// Returns whether the consumer's leader is reachable, so that a cancel can fetch its final
@@ -137,7 +147,7 @@ impl ProxyConsumers {
             let mut before = None;
             while before != Some(last.len()) {
                 before = Some(last.len());
-                self.take_deliveries(consumer, all, &mut last);
+                self.take_deliveries(consumer, all, Taking::ForClient, &mut last);
             }
         }
         self.cancel_consumer(consumer, hand_over);

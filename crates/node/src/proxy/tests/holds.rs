@@ -3,6 +3,7 @@
 use leveret_engine::QueueId;
 use leveret_frontend::memory::MemoryLimits;
 
+use crate::testing::amqp::Amqp;
 use crate::testing::{Client, World, bodies};
 
 const BUDGET_BYTES: usize = 100_000;
@@ -102,4 +103,36 @@ fn consumer_waits_for_an_earlier_one_on_its_channel_that_is_behind() {
     assert_eq!(read(&mut world, &mut reader).len(), 1);
     let rest = Vec::from_iter((0..4).flat_map(|_| read(&mut world, &mut reader)));
     assert_eq!(rest[2..], ["a", "b"]);
+}
+
+#[test]
+fn deliveries_for_the_disk_end_the_hold_and_are_not_replaced_until_their_client_reads() {
+    const N_MESSAGES: u8 = 4;
+    const LARGE_BYTES: usize = 2 << 20;
+    let mut world = two_nodes();
+    let queue = world.declare(0, "q");
+    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+    client.method(1, (60, 20), b"\0\0\x01q\x01c\0\0\0\0\0");
+    client.flush(world.time());
+    run(&mut world);
+    for number in 0..N_MESSAGES {
+        publish(&mut world, queue, &number.to_string().repeat(LARGE_BYTES));
+    }
+    for _ in 0..2 * N_MESSAGES {
+        client.send(world.time());
+        client.session.deliver_for_disk(world.time());
+        let out = client.session.output();
+        out.release(out.len_in_memory());
+        run(&mut world);
+    }
+    assert!(!client.session.is_node_crowded());
+    let out = client.session.output();
+    assert_eq!(out.len() / LARGE_BYTES, 2, "the first message, and one window");
+
+    out.advance(out.len());
+    for _ in 0..N_MESSAGES {
+        client.flush(world.time());
+        run(&mut world);
+    }
+    assert_eq!(Vec::from_iter(client.received.iter().map(|it| it.body[0])), b"23");
 }

@@ -3,8 +3,8 @@
 //!
 //! Above a share of the memory budget, each leader that sends a further message is asked to hold
 //! the deliveries to the consumers that are behind. Large bodies and all other bytes each have a
-//! second bound, above which it holds them for all consumers. Only the clients' reading or closing
-//! ends that.
+//! second bound, above which it holds them for all consumers. From half of that on the node is
+//! *crowded*, and the connections whose clients do not read move their deliveries to disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +27,9 @@ const UNREAD_LARGEST_MAX: usize = 3;
 
 /// The second bound of all other bytes, as a multiple of the memory budget.
 const UNREAD_SMALL_TIMES_MAX: usize = 2;
+
+/// The divisor of the second bounds above which the node is crowded.
+const CROWDED_SHARE: usize = 2;
 
 /// Stops and resumes the deliveries from other nodes.
 pub(crate) struct DeliveryGate {
@@ -54,13 +57,19 @@ struct Unread {
 
 impl Unread {
     fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
+        self.hold_with(1, limits)
+    }
+
+    /// Returns the hold if the second bounds were divided by `divisor`.
+    fn hold_with(&self, divisor: usize, limits: MemoryLimits) -> DeliveryHold {
         let first_bound = limits.total / UNREAD_SHARE;
+        let small_max = limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX);
         let large_max = limits.largest_without_turn().saturating_mul(UNREAD_LARGEST_MAX);
         if self.large_bytes + self.small_bytes <= first_bound {
             DeliveryHold::Off
-        } else if self.small_bytes > limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX) {
+        } else if self.small_bytes > small_max / divisor {
             DeliveryHold::AllSizes
-        } else if self.large_bytes <= large_max.max(first_bound) {
+        } else if self.large_bytes <= large_max.max(first_bound) / divisor {
             DeliveryHold::Behind
         } else {
             DeliveryHold::All
@@ -109,6 +118,14 @@ impl DeliveryGate {
             memory: Arc::clone(memory),
             unread: Mutex::default(),
         })
+    }
+
+    /// Returns whether the unread deliveries are near a second bound, or hold a part of the budget
+    /// that others may wait for.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let unread = self.unread.lock();
+        unread.hold_with(CROWDED_SHARE, self.memory.limits()) > DeliveryHold::Behind
+            || unread.large_bytes > 0 && (self.memory.is_exhausted() || self.memory.has_huge())
     }
 
     /// Decodes the block of a delivery. Its large bodies count until they are dropped.

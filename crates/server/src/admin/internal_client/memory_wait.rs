@@ -14,14 +14,14 @@ const CHECK_INTERVAL_MS: u64 = 5;
 
 /// The wait of one publisher.
 #[derive(Default)]
-pub(crate) struct MemoryWait {
+pub(super) struct MemoryWait {
     /// The end of the current wait.
     until: Option<Timestamp>,
 }
 
 impl MemoryWait {
     /// Returns when to ask again, or `None` if `bytes` may be published now.
-    pub(crate) fn retry_at(
+    pub(super) fn retry_at(
         &mut self,
         memory: &MemoryBudget,
         bytes: usize,

@@ -10,6 +10,7 @@ mod sender;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use leveret_amqp10::{DeliveryState, Role, condition};
 use leveret_client::amqp10::{self as client, Error, LinkOptions, Scope, Session, Settings};
 use leveret_codec::amqp::{AMQPClass, basic, channel, confirm, connection};
 use leveret_codec::amqp_types::ShortString;
-use leveret_frontend::internal::PackedMessage;
 use leveret_model::Settlement;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -36,6 +36,7 @@ use crate::endpoint::Endpoint;
 use crate::error::printable;
 use crate::hash::fnv1a;
 use crate::limits::{WINDOW_MESSAGES_MAX, body_bytes_max};
+use crate::message::Message;
 use crate::{Host, LinkError};
 
 /// The room in a message for all but its body.
@@ -246,8 +247,17 @@ impl Amqp10 {
         self.receiver.settle(tags, state, &self.session, &mut self.wire.output);
     }
 
-    pub(super) fn partial_message(&self) -> Option<(u64, usize)> {
-        self.session.partial_message(LINK)
+    pub(super) fn partial_bytes(&self) -> Option<usize> {
+        self.session.partial_message(LINK).map(|(_, bytes)| bytes.len())
+    }
+
+    pub(super) fn store_partial_message(&mut self, host: &dyn Host) -> io::Result<()> {
+        let Some((tag, bytes)) = self.session.partial_message(LINK) else {
+            unreachable!("the caller has seen a partial message");
+        };
+        self.receiver.store_start(tag, bytes, host)?;
+        self.session.release_partial_message(LINK);
+        Ok(())
     }
 
     /// Returns whether the broker accepts another frame of a message.
@@ -257,7 +267,7 @@ impl Amqp10 {
     }
 
     /// Buffers the next frame of a message. Returns whether that was the last.
-    pub(super) fn publish(&mut self, message: &PackedMessage) -> bool {
+    pub(super) fn publish(&mut self, message: &Message) -> Result<bool, LinkError> {
         self.sender.send_frame(message, &mut self.session, &mut self.wire.output)
     }
 

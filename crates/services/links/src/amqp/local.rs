@@ -16,6 +16,7 @@ use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::internal::{
     DeliveredRun, Introduction, Login, PackedMessage, Request, Response,
 };
+use leveret_frontend::memory::{Admission, Reservation, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::{Confirmation, ConnectionEnd, ErrorReply, LocalClient};
 use leveret_model::Settlement;
 
@@ -24,6 +25,8 @@ use super::event::{Envelope, Event};
 use super::wire::FRAME_BYTES_MAX;
 use super::{DATA_CHANNEL, Reply};
 use crate::endpoint::Endpoint;
+use crate::limits::BUFFER_BYTES_MAX;
+use crate::message::Message;
 use crate::{Identity, LinkError, LocalSession};
 
 /// The least size of properties that a link with its owner's permissions may publish. It adds
@@ -34,7 +37,9 @@ const PROPERTIES_BYTES_MIN: u32 = 1 << 20;
 const REQUEST_BYTES: usize = size_of::<Request>();
 
 pub(super) struct Local {
-    session: Box<dyn LocalSession>,
+    pub(super) session: Box<dyn LocalSession>,
+    /// The memory for the next batch with large messages, or a place in line for it.
+    reservation: Option<Reservation>,
     /// The requests since the last step, with their channels.
     unsent: Vec<(u16, Request)>,
     unsent_bytes: usize,
@@ -70,13 +75,46 @@ impl Local {
             Poll::Ready(Err(if is_login { error.context("login failed") } else { error }))
         })
         .await?;
-        Ok((Self { session, unsent: Vec::new(), unsent_bytes: 0, is_processed: true }, agreed))
+        Ok((
+            Self {
+                session,
+                reservation: None,
+                unsent: Vec::new(),
+                unsent_bytes: 0,
+                is_processed: true,
+            },
+            agreed,
+        ))
     }
 
     #[inline]
-    pub(super) fn publish(&mut self, message: &PackedMessage, mandatory: bool) {
+    pub(super) fn has_memory_for(&self, message: &Message) -> bool {
+        let fits =
+            |reserved: &Reservation| self.unsent_bytes + message.n_bytes() <= reserved.bytes();
+        message.body_bytes() <= UNCOUNTED_BYTES_MAX || self.reservation.as_ref().is_some_and(fits)
+    }
+
+    /// Ends the reservation of the last batch, which the broker now counts itself, and asks for the
+    /// next. A link that cannot publish holds neither memory nor a place in line.
+    pub(super) fn poll_memory(&mut self, bytes: Option<usize>, cx: &Context<'_>) -> bool {
+        let is_large = self.reservation.as_ref().is_some_and(|it| it.bytes() > BUFFER_BYTES_MAX);
+        if is_large && !self.is_flushed() {
+            // Nothing else counts a message that has been read from its file.
+            return false;
+        }
+        let waiting = self.reservation.take().filter(Reservation::is_waiting);
+        let Some(bytes) = bytes else { return false };
+        if !self.is_flushed() || !self.session.announce_publish() {
+            return false;
+        }
+        let reservation = waiting.unwrap_or_else(|| self.session.reservation());
+        self.reservation.insert(reservation).grow_to(bytes, cx.waker()) == Admission::Granted
+    }
+
+    #[inline]
+    pub(super) fn publish(&mut self, message: PackedMessage, mandatory: bool) {
         self.unsent_bytes += message.n_bytes();
-        self.push(DATA_CHANNEL, Request::Forward { message: message.clone(), mandatory });
+        self.push(DATA_CHANNEL, Request::Forward { message, mandatory });
     }
 
     /// Settles the delivery `tag`, or with `is_multiple` all up to it, where 0 means all.
@@ -209,6 +247,8 @@ impl Local {
 
 impl Outlet for Local {
     fn send(&mut self, channel: u16, method: &AMQPClass) {
+        // The link publishes nothing while it closes or declares.
+        self.reservation = None;
         // The connection's own requests follow those of its first channel.
         self.push(channel.max(LocalClient::CHANNEL), methods::request(method));
     }

@@ -12,13 +12,14 @@ use leveret_codec::Properties;
 use leveret_frontend::internal::PackedMessage;
 use leveret_model::link::Landmark;
 
-use super::room::Announced;
-use super::stream::digest;
+use super::share::Share;
+use super::stream::{DIGEST_BYTES, digest};
 use super::window::Window;
 use super::{Delivery, MessageAction, Outgoing, Rewrite};
-use crate::LinkError;
 use crate::amqp::{Connection, Envelope, STREAM_OFFSET, violation};
 use crate::limits::{MESSAGE_BYTES_MAX, WINDOW_MESSAGES_MAX};
+use crate::message::{BodyFile, Message};
+use crate::{Host, LinkError};
 
 /// The size of an allocation that small messages share.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -45,6 +46,7 @@ enum Fate {
 }
 
 pub(super) struct Intake<'a> {
+    host: &'a dyn Host,
     hook: &'a mut dyn Rewrite,
     destination_frame_max: usize,
     body_bytes_max: usize,
@@ -60,6 +62,8 @@ pub(super) struct Intake<'a> {
     fate: Fate,
     body_bytes: usize,
     chunk: BytesMut,
+    /// The body so far, unless it is in `chunk`.
+    file: Option<Box<BodyFile>>,
     /// Whether the source is a stream. Unless that is ruled out, the first message decides.
     is_stream: Option<bool>,
     stream_offset: Option<i64>,
@@ -71,6 +75,7 @@ pub(super) struct Intake<'a> {
 
 impl<'a> Intake<'a> {
     pub(super) fn new(
+        host: &'a dyn Host,
         hook: &'a mut dyn Rewrite,
         destination_frame_max: u32,
         body_bytes_max: usize,
@@ -78,6 +83,7 @@ impl<'a> Intake<'a> {
         may_be_stream: bool,
     ) -> Self {
         Self {
+            host,
             hook,
             destination_frame_max: destination_frame_max as usize,
             body_bytes_max,
@@ -91,6 +97,7 @@ impl<'a> Intake<'a> {
             fate: Fate::Left,
             body_bytes: 0,
             chunk: BytesMut::new(),
+            file: None,
             is_stream: (!may_be_stream).then_some(false),
             stream_offset: None,
             landmark: None,
@@ -103,11 +110,12 @@ impl<'a> Intake<'a> {
         !matches!(self.expected, Expected::Deliver)
     }
 
-    /// Returns the message that has partly arrived, if its body is kept.
-    pub(super) fn announced(&self) -> Option<Announced> {
-        let is_kept =
-            matches!((self.expected, self.fate), (Expected::Body { .. }, Fate::Stored(_)));
-        is_kept.then_some(Announced { tag: self.tag, body_bytes: self.body_bytes })
+    /// Returns the memory for the body that has partly arrived.
+    pub(super) fn arriving_bytes(&self) -> usize {
+        match (self.expected, self.fate, &self.file) {
+            (Expected::Body { .. }, Fate::Stored(_), None) => self.body_bytes,
+            _ => 0,
+        }
     }
 
     pub(super) fn is_stream(&self) -> bool {
@@ -134,17 +142,6 @@ impl<'a> Intake<'a> {
     pub(super) fn start_shedding(&mut self) {
         if !self.is_stream() {
             self.shed.get_or_insert_default();
-        }
-    }
-
-    /// While shedding, also discards the message that had partly arrived before.
-    pub(super) fn shed_announced(&mut self) {
-        if let Some(message) = self.announced()
-            && let Some(tags) = &mut self.shed
-        {
-            tags.push(message.tag);
-            self.fate = Fate::Left;
-            self.chunk = BytesMut::new();
         }
     }
 
@@ -180,6 +177,7 @@ impl<'a> Intake<'a> {
         body_bytes: u64,
         properties: &[u8],
         window: &mut Window,
+        share: &Share,
     ) -> Result<(), LinkError> {
         let Expected::Header = self.expected else { return Err(out_of_order()) };
         let bytes_max = self.body_bytes_max as u64;
@@ -193,9 +191,8 @@ impl<'a> Intake<'a> {
             return Err(LinkError::new(text));
         }
         self.body_bytes = body_bytes as usize;
-        self.fate = self.decide(self.body_bytes, properties, window)?;
-        self.expect_body(self.body_bytes, window);
-        Ok(())
+        self.fate = self.decide(properties, window, share)?;
+        self.expect_body(self.body_bytes, window)
     }
 
     /// Handles a piece of a body.
@@ -203,44 +200,46 @@ impl<'a> Intake<'a> {
         let Expected::Body { n_bytes_left } = self.expected else { return Err(out_of_order()) };
         let rest = n_bytes_left.checked_sub(piece.len());
         let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
-        if matches!(self.fate, Fate::Stored(_)) {
-            self.chunk.reserve(n_bytes_left);
+        if let Some(file) = &mut self.file {
+            file.append(piece).map_err(|error| {
+                LinkError::new(format!("cannot write a message to its temporary file: {error}"))
+            })?;
+        } else if matches!(self.fate, Fate::Stored(_)) {
             self.chunk.extend_from_slice(piece);
         }
-        self.expect_body(rest, window);
-        Ok(())
+        self.expect_body(rest, window)
     }
 
     /// Adds the message to the window if no bytes are left.
-    fn expect_body(&mut self, n_bytes_left: usize, window: &mut Window) {
+    fn expect_body(&mut self, n_bytes_left: usize, window: &mut Window) -> Result<(), LinkError> {
         self.expected = Expected::Body { n_bytes_left };
-        if n_bytes_left == 0 {
-            self.expected = Expected::Deliver;
-            match self.fate {
-                Fate::Stored(layout) => {
-                    let message = PackedMessage::new(self.chunk.split(), layout);
-                    self.landmark = self.stream_offset.map(|offset| {
-                        let body = message.body();
-                        Landmark { offset, digest: digest(body.len() as u64, body) }
-                    });
-                    window.push(self.tag, self.stream_offset, Some(message));
-                }
-                Fate::Skipped => window.push(self.tag, self.stream_offset, None),
-                Fate::Left => {}
-            }
-            if self.chunk.capacity() == 0 {
-                // Even an empty remainder would keep a large allocation alive.
-                self.chunk = BytesMut::new();
-            }
+        if n_bytes_left > 0 {
+            return Ok(());
         }
+        match self.fate {
+            Fate::Stored(layout) => {
+                let packed = PackedMessage::new(self.chunk.split(), layout);
+                let message = Message { packed, file: self.file.take() };
+                self.landmark = self.stream_offset.map(|at| landmark(at, &message)).transpose()?;
+                window.push(self.tag, self.stream_offset, Some(message));
+            }
+            Fate::Skipped => window.push(self.tag, self.stream_offset, None),
+            Fate::Left => {}
+        }
+        self.expected = Expected::Deliver;
+        if self.chunk.capacity() == 0 {
+            // Even an empty remainder would keep a large allocation alive.
+            self.chunk = BytesMut::new();
+        }
+        Ok(())
     }
 
     /// Applies the hook, and stores all but the body of a message that is forwarded.
     fn decide(
         &mut self,
-        body_bytes: usize,
         properties: &[u8],
         window: &Window,
+        share: &Share,
     ) -> Result<Fate, LinkError> {
         let (exchange, rest) = self.address[1..].split_at(self.address[0].into());
         let delivery = Delivery {
@@ -273,11 +272,15 @@ impl<'a> Intake<'a> {
                 self.destination_frame_max
             )));
         }
+        if share.needs_file(window.pending_bytes(), self.body_bytes) {
+            match BodyFile::create(self.host, self.body_bytes) {
+                Ok(file) => self.file = Some(Box::new(file)),
+                Err(error) => share.check_overflow(self.body_bytes, &error)?,
+            }
+        }
+        let body_bytes = if self.file.is_some() { 0 } else { self.body_bytes };
         let n_bytes = self.sections.len() + address.len() + properties.len() + body_bytes;
-        if body_bytes > CHUNK_BYTES {
-            // The body may have to wait, so its first piece allocates it.
-            self.chunk = BytesMut::with_capacity(n_bytes - body_bytes);
-        } else if self.chunk.capacity() < n_bytes {
+        if self.chunk.capacity() < n_bytes {
             let is_small = n_bytes <= CHUNK_BYTES / 4;
             self.chunk = BytesMut::with_capacity(if is_small { CHUNK_BYTES } else { n_bytes });
         }
@@ -288,28 +291,42 @@ impl<'a> Intake<'a> {
     }
 }
 
+fn landmark(offset: i64, message: &Message) -> Result<Landmark, LinkError> {
+    let size = message.body_bytes();
+    let digest =
+        message.with_body(0..size.min(DIGEST_BYTES), |start| digest(size as u64, start))?;
+    Ok(Landmark { offset, digest })
+}
+
 fn out_of_order() -> LinkError {
     violation("content frames are out of order")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use leveret_model::view::LinkKind;
+
     use super::*;
+    use crate::testing::Harness;
 
     #[test]
     fn body_beyond_the_memory_of_the_node_is_refused_at_its_announced_size() {
         let mut hook =
             |_: &Delivery<'_>, _: &mut Outgoing| Ok::<_, LinkError>(MessageAction::Forward);
-        let mut intake = Intake::new(&mut hook, 4096, 100, u64::MAX, false);
+        let harness = Harness::new(LinkKind::DynamicShovel);
+        let share = Share::new(Arc::default(), usize::MAX);
+        let mut intake = Intake::new(&*harness.cx.host, &mut hook, 4096, 100, u64::MAX, false);
         intake.expected = Expected::Header;
         intake.address = vec![0, 0];
         let mut window = Window::default();
-        let error = intake.on_header(101, &[0, 0], &mut window).unwrap_err().to_string();
+        let error = intake.on_header(101, &[0, 0], &mut window, &share).unwrap_err().to_string();
         assert!(
             error.contains("exceeds 100 bytes, the largest that this node's memory"),
             "{error}"
         );
         assert_eq!(intake.chunk.capacity(), 0);
-        intake.on_header(100, &[0, 0], &mut window).unwrap();
+        intake.on_header(100, &[0, 0], &mut window, &share).unwrap();
     }
 }

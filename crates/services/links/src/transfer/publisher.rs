@@ -52,6 +52,8 @@ pub(super) struct Publisher {
     redeclare: Option<Request>,
     /// The number of body bytes already buffered of a message that is larger than a batch.
     body_offset: Option<usize>,
+    /// The memory for which the next batch waits at the local broker.
+    wanted_bytes: Option<usize>,
     /// A return identifies only the address of its message, so for each such address the confirms
     /// up to a sequence number are distrusted.
     returned: BTreeMap<Box<[u8]>, u64>,
@@ -73,6 +75,7 @@ impl Publisher {
             retries_nacks: transfer.ack_mode.retries_nacks(transfer.mandatory),
             redeclare: transfer.redeclare.clone(),
             body_offset: None,
+            wanted_bytes: None,
             returned: BTreeMap::new(),
             returned_upto: 0,
             retry: Retry::None,
@@ -84,13 +87,18 @@ impl Publisher {
     }
 
     /// Buffers the next batch, once the stream has taken the previous one.
-    pub(super) fn publish(&mut self, window: &mut Window, destination: &mut Connection) {
+    pub(super) fn publish(
+        &mut self,
+        window: &mut Window,
+        destination: &mut Connection,
+    ) -> Result<(), LinkError> {
+        self.wanted_bytes = None;
         if !destination.is_flushed() {
-            return;
+            return Ok(());
         }
         window.mark_written();
         if destination.blocked_reason().is_some() {
-            return;
+            return Ok(());
         }
         let in_flight_max = match self.retry {
             Retry::None => self.streak.saturating_sub(SINGLE_STEPS).max(1),
@@ -100,14 +108,29 @@ impl Publisher {
             && destination.has_credit()
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
             && let Some(message) = window.next_waiting()
-            && (self.body_offset.is_some()
-                || self.surplus.admit(message.properties().len() + message.body().len()))
         {
-            self.body_offset = destination.publish(message, self.is_mandatory, self.body_offset);
+            if self.body_offset.is_none() {
+                let bytes = message.packed.properties().len() + message.body_bytes();
+                if !self.surplus.fits(bytes) {
+                    break;
+                }
+                if !destination.has_memory_for(message) {
+                    self.wanted_bytes = Some(message.n_bytes().max(BATCH_BYTES));
+                    break;
+                }
+                self.surplus.add(bytes);
+            }
+            self.body_offset = destination.publish(message, self.is_mandatory, self.body_offset)?;
             if self.body_offset.is_none() {
                 window.mark_published();
             }
         }
+        Ok(())
+    }
+
+    /// Returns the memory that the local broker must have for the next batch.
+    pub(super) fn wanted_bytes(&self) -> Option<usize> {
+        self.wanted_bytes
     }
 
     /// Records that the destination has demand, and so has used up all confirmed messages.
@@ -238,15 +261,15 @@ impl Surplus {
         Self { bytes: 0, bytes_max: bytes_max.unwrap_or(u64::MAX), is_full: false }
     }
 
-    /// Counts a message, unless it does not fit. The first one always fits, because it goes
-    /// straight to a consumer.
-    fn admit(&mut self, message_bytes: usize) -> bool {
+    /// Returns whether a message fits. The first one does, because it goes straight to a consumer.
+    fn fits(&mut self, message_bytes: usize) -> bool {
         let bytes = self.bytes.saturating_add(message_bytes as u64);
         self.is_full = self.bytes > 0 && bytes > self.bytes_max;
-        if !self.is_full {
-            self.bytes = bytes;
-        }
         !self.is_full
+    }
+
+    fn add(&mut self, message_bytes: usize) {
+        self.bytes = self.bytes.saturating_add(message_bytes as u64);
     }
 
     /// Records that consumers have taken all published messages.

@@ -16,7 +16,6 @@ use super::consumer::Consumer;
 use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
-use super::room::{Announced, Room};
 use super::share::Share;
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Progress, Rewrite, Transfer, Unroutable};
@@ -87,7 +86,6 @@ pub(super) struct TransferSession<'a> {
     /// The stored revision of the progress, if that is stored.
     stored: Option<watch::Receiver<u64>>,
     intake: Intake<'a>,
-    room: Room,
     share: Share,
     window: Window,
     publisher: Publisher,
@@ -123,6 +121,10 @@ impl<'a> TransferSession<'a> {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
         let window_bytes = link.host.services().map(crate::host::Services::window_bytes);
         let windows = link.host.services().map(crate::host::Services::windows).unwrap_or_default();
+        let mut share = Share::new(windows, window_bytes.unwrap_or(usize::MAX));
+        if source.is_local() && !destination.is_local() {
+            share.allow_draining(body_bytes_max(&*link.host));
+        }
         Self {
             link,
             outage: Outage::new(link, redial),
@@ -130,14 +132,14 @@ impl<'a> TransferSession<'a> {
             gate: Gate::new(settings.prefetch),
             stored: settings.progress.stored_revision(),
             intake: Intake::new(
+                &*link.host,
                 hook,
                 destination.frame_max(),
                 body_bytes_max(&*link.host),
                 quota(settings.limit),
                 settings.progress.may_be_stream(),
             ),
-            room: Room::default(),
-            share: Share::new(windows, window_bytes.unwrap_or(usize::MAX)),
+            share,
             window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
@@ -171,6 +173,11 @@ impl<'a> TransferSession<'a> {
         let result = loop {
             if let Some(active) = &mut active {
                 self.follow(*active.borrow_and_update());
+            }
+            if let Err(error) = self.publish() {
+                // Its buffer may end inside a frame.
+                self.destination = None;
+                break Err(error);
             }
             self.advance();
             if let Some(result) = self.result() {
@@ -217,7 +224,8 @@ impl<'a> TransferSession<'a> {
             self.n_stalled_ticks = 0;
             return Ok(true);
         };
-        match destination.poll_step(cx, Reading::On, |event| publisher.accept(event, window)) {
+        let step = destination.poll_step(cx, Reading::On, |event| publisher.accept(event, window));
+        match step.map(|it| it | destination.poll_memory(publisher.wanted_bytes(), cx)) {
             Ok(has_progressed) if !publisher.poll_retry(cx, window, destination) => {
                 return Ok(has_progressed);
             }
@@ -250,11 +258,15 @@ impl<'a> TransferSession<'a> {
         if self.has_source_failed && !self.source.is_usable() {
             return false;
         }
-        let is_reading =
-            !self.has_source_failed && self.intake.has_room(&self.window) && self.poll_memory(cx);
-        if is_reading {
+        let has_room = !self.has_source_failed
+            && self.intake.has_room(&self.window)
+            && (self.intake.is_shedding() || self.share.allows(self.window.pending_bytes()));
+        if has_room {
             self.n_suspended_ticks = 0;
         }
+        self.source.pause_deliveries(!has_room);
+        let is_stalled = self.n_suspended_ticks > 0 && self.ending.is_none();
+        let is_reading = has_room || (is_stalled && self.source.deliver_for_disk());
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let intake = &mut self.intake;
         let consumer = &mut self.consumer;
@@ -262,11 +274,13 @@ impl<'a> TransferSession<'a> {
         let step = self.source.poll_step(cx, reading, |event| match event {
             Event::Deliver(envelope) => intake.on_deliver(&envelope),
             Event::Header { body_bytes, properties } => {
-                intake.on_header(body_bytes, properties, window)
+                intake.on_header(body_bytes, properties, window, &self.share)
             }
             Event::Body(piece) => intake.on_body(piece, window),
             _ => consumer.accept(event),
         });
+        let step =
+            step.and_then(|has_progressed| self.limit_partial_message().map(|()| has_progressed));
         step.unwrap_or_else(|error| {
             self.has_source_failed = true;
             self.end(Err(error));
@@ -274,40 +288,26 @@ impl<'a> TransferSession<'a> {
         })
     }
 
-    /// Returns whether the node has memory for the message that is arriving.
-    fn poll_memory(&mut self, cx: &Context<'_>) -> bool {
-        let mut has_share = self.share.allows(self.window.pending_bytes());
-        if !has_share {
-            self.intake.shed_announced();
-            has_share = self.intake.is_shedding();
+    /// Moves the start of a message of unknown size to a file once it exceeds the link's share.
+    fn limit_partial_message(&mut self) -> Result<(), LinkError> {
+        let bytes = self.source.partial_bytes().unwrap_or(0);
+        if self.has_source_failed || !self.share.needs_file(self.window.pending_bytes(), bytes) {
+            return Ok(());
         }
-        if self.ending.is_some() {
-            return has_share;
-        }
-        let is_blocked = self.destination.as_ref().is_none_or(|it| it.blocked_reason().is_some());
-        // A link that cannot read must leave the budget's line.
-        self.room.poll_admit(self.announced(), is_blocked || !has_share, &*self.link.host, cx)
-            && has_share
+        let stored = self.source.store_partial_message(&*self.link.host);
+        stored.or_else(|error| self.share.check_overflow(bytes, &error))
     }
 
     fn count_share(&mut self) {
         let unsent_bytes = self.destination.as_ref().map_or(0, Connection::unsent_bytes);
-        let arriving_bytes = self.announced().map_or(0, |it| it.body_bytes);
-        self.share.count(self.window.pending_bytes() + unsent_bytes + arriving_bytes);
-    }
-
-    /// Returns the message that is arriving. The room for one of unknown size doubles as it grows.
-    fn announced(&self) -> Option<Announced> {
-        self.intake.announced().or_else(|| {
-            let (tag, bytes) = self.source.partial_message()?;
-            let body_bytes = bytes.next_power_of_two().min(body_bytes_max(&*self.link.host));
-            Some(Announced { tag, body_bytes })
-        })
+        let arriving_bytes =
+            self.intake.arriving_bytes() + self.source.partial_bytes().unwrap_or(0);
+        self.share.count(self.window.memory_bytes() + unsent_bytes + arriving_bytes);
     }
 
     /// Returns whether a message has partly arrived.
     fn is_receiving(&self) -> bool {
-        self.intake.is_busy() || self.source.partial_message().is_some()
+        self.intake.is_busy() || self.source.partial_bytes().is_some()
     }
 
     fn poll_calls(&mut self, cx: &mut Context<'_>) -> bool {
@@ -367,11 +367,6 @@ impl<'a> TransferSession<'a> {
         if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
             self.intake.start_shedding();
         }
-        self.room.on_tick();
-        if self.n_suspended_ticks >= SHED_TICKS {
-            // The source would close a connection that stays unread.
-            self.room.waive(self.announced());
-        }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let is_stalled = self.n_stalled_ticks.max(self.n_suspended_ticks) >= SHRINK_TICKS;
         if is_stalled || self.window.n_pending() == 0 {
@@ -407,7 +402,20 @@ impl<'a> TransferSession<'a> {
     /// Starts draining. The first reason is the result.
     fn end(&mut self, result: Result<Ending, LinkError>) {
         self.ending.get_or_insert(result);
-        self.room.release();
+    }
+
+    /// Buffers the next messages for the destination. Fails if the file of one is unreadable.
+    fn publish(&mut self) -> Result<(), LinkError> {
+        if matches!(self.demand, Demand::Active) {
+            self.publisher.note_demand(&self.window);
+        }
+        if let Some(destination) = &mut self.destination {
+            self.publisher.publish(&mut self.window, destination)?;
+            if !self.share.allows(self.window.pending_bytes()) {
+                destination.shrink_buffers();
+            }
+        }
+        Ok(())
     }
 
     /// Buffers the requests that the last round has made due, and updates the status.
@@ -415,15 +423,6 @@ impl<'a> TransferSession<'a> {
         let n_received = self.window.n_received();
         self.is_exhausted |= n_received >= quota(self.settings.limit);
         let has_demand = matches!(self.demand, Demand::Active);
-        if has_demand {
-            self.publisher.note_demand(&self.window);
-        }
-        if let Some(destination) = &mut self.destination {
-            self.publisher.publish(&mut self.window, destination);
-            if !self.share.allows(self.window.pending_bytes()) {
-                destination.shrink_buffers();
-            }
-        }
         self.count_share();
         if self.source.is_usable() {
             // If this node fails, only the consumer tells its successor that the queue is not
@@ -448,9 +447,6 @@ impl<'a> TransferSession<'a> {
         }
         self.report_counts();
         self.report_condition();
-        if self.window.n_pending() == 0 && !self.is_receiving() {
-            self.room.release();
-        }
         let needs_tick = self.window.n_pending() > 0
             || self.is_receiving()
             || self.refusal.is_some()
@@ -597,7 +593,6 @@ impl<'a> TransferSession<'a> {
 
     /// Acknowledges everything that has been forwarded, and closes both connections.
     async fn close(mut self, result: &Result<Ending, LinkError>) {
-        self.room.release();
         if self.source.is_usable() {
             self.consumer.cancel(&mut self.source);
             self.intake.stop_shedding(&mut self.source);

@@ -2,11 +2,16 @@
 //!
 //! They are counted apart from the node's memory budget, where a stalled destination would keep
 //! publishers waiting for good. A link with an empty window never waits for another link, which
-//! may be stalled by the very queue that this one drains.
+//! may be stalled by the very queue that this one drains. A large body that does not fit goes to a
+//! temporary file instead.
 
+use std::io;
 use std::sync::Arc;
 
-use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
+
+use crate::LinkError;
+use crate::limits::BUFFER_BYTES_MAX;
 
 /// The total for all links, in full windows.
 const TOTAL_WINDOWS: usize = 8;
@@ -14,17 +19,29 @@ const TOTAL_WINDOWS: usize = 8;
 /// The divisor of the total's unused part that gives the size of a window.
 const UNUSED_SHARE: usize = 4;
 
+/// The total while no file can be written, in full windows.
+const OVERFLOW_WINDOWS: usize = 16;
+
 /// One link's part of the total.
 pub(super) struct Share {
     total: Arc<MemoryBudget>,
     charge: Charge,
     window_bytes: usize,
+    /// The memory of the other links above which a large body that has no file is refused.
+    overflow_bytes: usize,
 }
 
 impl Share {
     pub(super) fn new(total: Arc<MemoryBudget>, window_bytes: usize) -> Self {
         let charge = total.charge(MemoryUse::Messages, 0);
-        Self { total, charge, window_bytes }
+        let overflow_bytes = window_bytes.saturating_mul(OVERFLOW_WINDOWS);
+        Self { total, charge, window_bytes, overflow_bytes }
+    }
+
+    /// Lets a link that drains this node's disk pass those that fill it, which have stopped within
+    /// one message of the total.
+    pub(super) fn allow_draining(&mut self, message_bytes_max: usize) {
+        self.overflow_bytes = self.overflow_bytes.saturating_add(message_bytes_max);
     }
 
     /// Returns whether a link with unconfirmed messages of this size may read its source.
@@ -33,7 +50,29 @@ impl Share {
         pending_bytes <= total_max.saturating_sub(self.total.used()) / UNUSED_SHARE
     }
 
-    /// Records the size of all that the link holds.
+    /// Returns whether a body that arrives after those messages belongs in a file.
+    #[inline]
+    pub(super) fn needs_file(&self, pending_bytes: usize, body_bytes: usize) -> bool {
+        body_bytes > UNCOUNTED_BYTES_MAX && !self.allows(pending_bytes + body_bytes)
+    }
+
+    /// Fails unless such a body may stay in memory, because its file has failed with `error`.
+    pub(super) fn check_overflow(
+        &self,
+        body_bytes: usize,
+        error: &io::Error,
+    ) -> Result<(), LinkError> {
+        let others = self.total.used() - self.charge.bytes();
+        if body_bytes <= BUFFER_BYTES_MAX || others <= self.overflow_bytes {
+            return Ok(());
+        }
+        Err(LinkError::new(format!(
+            "a message stays at the source, because other links hold the memory and no temporary \
+             file is available: {error}"
+        )))
+    }
+
+    /// Records the size of all that the link holds in memory.
     pub(super) fn count(&mut self, bytes: usize) {
         self.charge.resize(bytes);
     }
@@ -42,6 +81,24 @@ impl Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn body_without_a_file_stays_in_memory_until_other_links_hold_too_much() {
+        let total = Arc::<MemoryBudget>::default();
+        let [mut first, mut second] = [(); 2].map(|()| Share::new(Arc::clone(&total), 100));
+        let large = BUFFER_BYTES_MAX + 1;
+        let full = io::Error::other("the disk is full");
+        first.count(100 * OVERFLOW_WINDOWS);
+        second.check_overflow(large, &full).unwrap();
+        first.count(100 * OVERFLOW_WINDOWS + 1);
+        first.check_overflow(large, &full).unwrap();
+        assert!(
+            second.check_overflow(large, &full).unwrap_err().to_string().ends_with("disk is full")
+        );
+        second.check_overflow(BUFFER_BYTES_MAX, &full).unwrap();
+        second.allow_draining(large);
+        second.check_overflow(large, &full).unwrap();
+    }
 
     #[test]
     fn stalled_links_shrink_the_window_of_another_but_never_stop_it() {

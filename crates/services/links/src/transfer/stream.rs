@@ -20,7 +20,7 @@ use crate::hash::fnv1a;
 use crate::{LinkContext, LinkError, log};
 
 /// The number of leading body bytes in a digest. Digests are stored, so it must not change.
-const DIGEST_BYTES: usize = 128;
+pub(super) const DIGEST_BYTES: usize = 128;
 
 /// The silence after which a stream that has messages has none at the requested offset.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -274,20 +274,6 @@ async fn long_block_sheds_the_surplus_unless_the_source_is_a_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_body_is_read_for_a_blocked_destination_only_before_the_source_would_give_up() {
-    let mut rig = Rig::start(Transfer::default()).await;
-    rig.block();
-    sleep(SECOND).await;
-    rig.source.deliver("x", "k", &[0, 0], &vec![1; 4 << 20]);
-    sleep(14 * SECOND).await;
-    assert!(rig.source.change(|script| !script.output.is_empty()));
-    assert_eq!(rig.harness.cx.status.counts().pending, 0);
-    sleep(2 * SECOND).await;
-    assert_eq!(rig.harness.cx.status.counts().pending, 1);
-    assert_eq!(rig.source.quiet().await, []);
-}
-
-#[tokio::test(start_paused = true)]
 async fn stalled_destination_stops_the_source_at_the_message_limit() {
     let mut rig = Rig::start(Transfer::default()).await;
     rig.deliver([0]);

@@ -7,12 +7,11 @@
 
 use std::collections::VecDeque;
 
-use leveret_frontend::internal::PackedMessage;
-
 use super::AckMode;
 use crate::LinkError;
 use crate::amqp::{Connection, violation};
 use crate::limits::WINDOW_MESSAGES_MAX;
+use crate::message::Message;
 
 /// The size of the unconfirmed messages at which a link stops reading from its source. The last
 /// message may exceed it.
@@ -51,7 +50,7 @@ enum Stage {
 struct Entry {
     tag: u64,
     stream_offset: Option<i64>,
-    message: PackedMessage,
+    message: Message,
     stage: Stage,
     is_acked: bool,
 }
@@ -75,6 +74,8 @@ pub(super) struct Window {
     n_in_flight: u64,
     n_pending: u64,
     pending_bytes: usize,
+    /// The part of those bytes that is in files.
+    file_bytes: usize,
     /// The limit of a node with little memory, if that is known.
     bytes_max: Option<usize>,
     last_stream_offset: Option<i64>,
@@ -92,22 +93,18 @@ impl Window {
     }
 
     /// Adds a delivery. `None` is a skipped message.
-    pub(super) fn push(
-        &mut self,
-        tag: u64,
-        stream_offset: Option<i64>,
-        message: Option<PackedMessage>,
-    ) {
+    pub(super) fn push(&mut self, tag: u64, stream_offset: Option<i64>, message: Option<Message>) {
         self.last_stream_offset = stream_offset;
         let stage = if message.is_some() { Stage::Waiting } else { Stage::Done };
         self.n_pending += u64::from(message.is_some());
         let message = message.unwrap_or_default();
         self.pending_bytes += message.n_bytes();
+        self.file_bytes += message.file_bytes();
         self.entries.push_back(Entry { tag, stream_offset, message, stage, is_acked: false });
     }
 
     /// Returns the next message to publish. It stays the same until [`Self::mark_published`].
-    pub(super) fn next_waiting(&mut self) -> Option<&PackedMessage> {
+    pub(super) fn next_waiting(&mut self) -> Option<&Message> {
         self.publish_cursor = self.publish_cursor.max(self.first);
         loop {
             let entry = self.entries.get((self.publish_cursor - self.first) as usize)?;
@@ -179,7 +176,7 @@ impl Window {
     }
 
     fn address_at(&self, position: u64) -> &[u8] {
-        self.entries[(position - self.first) as usize].message.address()
+        self.entries[(position - self.first) as usize].message.packed.address()
     }
 
     fn land(&mut self, position: u64, outcome: Outcome) {
@@ -188,7 +185,7 @@ impl Window {
         self.n_in_flight -= 1;
         if outcome == Outcome::Accepted {
             self.tally.n_forwarded += 1;
-            self.tally.forwarded_bytes += entry.message.body().len() as u64;
+            self.tally.forwarded_bytes += entry.message.body_bytes() as u64;
         } else {
             self.tally.n_refused += 1;
         }
@@ -197,6 +194,7 @@ impl Window {
         } else {
             entry.stage = Stage::Done;
             self.n_pending -= 1;
+            self.file_bytes -= entry.message.file_bytes();
             self.pending_bytes -= std::mem::take(&mut entry.message).n_bytes();
         }
     }
@@ -265,6 +263,10 @@ impl Window {
 
     pub(super) fn pending_bytes(&self) -> usize {
         self.pending_bytes
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.pending_bytes - self.file_bytes
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -5,6 +5,7 @@
 //! way when the shovel leaves.
 
 use std::collections::VecDeque;
+use std::io;
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
@@ -15,9 +16,10 @@ use leveret_codec::amqp_types::ShortString;
 use leveret_codec::{SHORT_STRING_MAX, Table, Value as FieldValue, short_string};
 
 use super::LINK;
-use crate::LinkError;
 use crate::amqp::STREAM_OFFSET;
 use crate::amqp::event::{Envelope, Event};
+use crate::message::BodyFile;
+use crate::{Host, LinkError};
 
 /// The credit of a consumer that sets no prefetch count, as one with `no-ack` does.
 const CREDIT_DEFAULT: u16 = 1000;
@@ -49,6 +51,8 @@ pub(super) struct Receiver {
     unsettled: VecDeque<u64>,
     /// The deliveries of this batch that have no consumer.
     unwanted: Vec<u64>,
+    /// The tag and the start of an incomplete message that is too large for the memory.
+    started: Option<(u64, BodyFile)>,
     inbound: Inbound,
     address: Vec<u8>,
 }
@@ -103,8 +107,40 @@ impl Receiver {
         }
     }
 
-    /// Passes a message to `handle` as a delivery. One that cannot be converted stays unsettled.
+    /// Keeps further bytes of an incomplete message in a file.
+    pub(super) fn store_start(
+        &mut self,
+        tag: u64,
+        bytes: &[u8],
+        host: &dyn Host,
+    ) -> io::Result<()> {
+        // The source may have aborted another message.
+        self.started.take_if(|(started, _)| *started != tag);
+        let (_, file) = match &mut self.started {
+            Some(started) => started,
+            none => none.insert((tag, BodyFile::create(host, bytes.len())?)),
+        };
+        file.append(bytes)
+    }
+
+    /// Passes a message to `handle` as a delivery. `rest` is all of it that is not in a file.
+    #[inline]
     pub(super) fn on_message(
+        &mut self,
+        tag: u64,
+        rest: &[u8],
+        handle: &mut impl FnMut(Event<'_>) -> Result<(), LinkError>,
+    ) -> Result<(), LinkError> {
+        match self.started.take() {
+            Some((started, file)) if started == tag => {
+                file.convert(rest, |payload| self.deliver(tag, payload, handle))?
+            }
+            _ => self.deliver(tag, rest, handle),
+        }
+    }
+
+    /// Converts a message. One that cannot be converted stays unsettled.
+    fn deliver(
         &mut self,
         tag: u64,
         payload: &[u8],
