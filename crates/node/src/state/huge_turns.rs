@@ -30,6 +30,8 @@ pub(crate) struct HugeTurns(Mutex<Claims>);
 struct Claims {
     of_peers: BTreeMap<NodeId, u64>,
     own: Option<Claim>,
+    /// Whether the feature level lets this node announce its numbers.
+    is_announcing: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -55,7 +57,7 @@ impl HugeTurns {
         // The lock keeps this frame ahead of the one that ends the turn.
         let claims = self.0.lock();
         let number = claims.own_number();
-        if number.is_some() && peers.is_cluster_at(FeatureLevel::V4) {
+        if number.is_some() && claims.is_announcing {
             peers.send_frame(peer, ProxyCall::ClaimHugeTurn { number });
         }
     }
@@ -64,10 +66,16 @@ impl HugeTurns {
     pub(crate) fn review(&self, memory: &MemoryBudget, peers: &Peers, now: Timestamp) {
         let Some(me) = peers.membership() else { return };
         let mut claims = self.0.lock();
-        let before = claims.own_number();
+        let mut before = claims.own_number();
+        if !claims.is_announcing && peers.is_cluster_at(FeatureLevel::V4) {
+            // No peer knows the claim from before the rise, so it waits for theirs from now on.
+            claims.is_announcing = true;
+            claims.own.take_if(|own| !own.has_turn);
+            before = None;
+        }
         claims.advance(me.node, memory, now);
         let number = claims.own_number();
-        if number != before && peers.is_cluster_at(FeatureLevel::V4) {
+        if number != before && claims.is_announcing {
             for peer in peers.send_queues().connected() {
                 peers.send_frame(peer, ProxyCall::ClaimHugeTurn { number });
             }

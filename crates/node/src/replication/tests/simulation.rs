@@ -233,6 +233,14 @@ fn huge_letter_waits_for_another_huge_message() {
 }
 
 #[test]
+fn huge_messages_that_wait_as_the_level_rises_take_turns() {
+    let case = "1798942003787:Amqp10,Bodies,FromLevel3,LargeMessages,LevelRise,\
+                MirroredChangingQueue,MoreNodes,PageOut,Paging,SlowNetwork,SmallBudget,\
+                SmallWindow:0,1,2,3,6,7,9,10,11,12,13,14,15,16,20,24,25";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
     assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
 }
