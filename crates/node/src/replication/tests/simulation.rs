@@ -241,6 +241,14 @@ fn huge_messages_that_wait_as_the_level_rises_take_turns() {
 }
 
 #[test]
+fn delivery_whose_ack_is_lost_with_its_connection_counts_as_failed() {
+    let case = "1798951004158:DeliveryLimit,DirectExchange,DropsLetters,ExclusiveQueue,\
+                ForwardedExchange,Leave,ResetConnection,SlowDisk,SmallLimits:\
+                35,36,37,39,40,41,51,73,104,112,135";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
     assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
 }

@@ -499,7 +499,9 @@ impl Ledger {
 
     /// Takes back an ack that the node had yet to read when its channel or connection ended.
     pub(super) fn ack_never_arrived(&mut self, (queue, number): (usize, usize)) {
-        self.messages[number].fates[queue].acked = None;
+        let fate = &mut self.messages[number].fates[queue];
+        fate.acked = None;
+        fate.n_returns += 1;
     }
 
     /// Checks an entry of a delivered message's `x-death`.
