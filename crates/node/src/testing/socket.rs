@@ -45,6 +45,8 @@ struct Task<P> {
     pending: Vec<u8>,
     /// Whether the session wants more bytes before it consumes those.
     needs_more: bool,
+    /// The output that a server would have moved to a file.
+    spooled: Vec<u8>,
     is_woken: Arc<Flag>,
 }
 
@@ -92,6 +94,7 @@ impl Socket {
             read_bytes,
             pending: Vec::new(),
             needs_more: false,
+            spooled: Vec::new(),
             is_woken: Arc::new(Flag(AtomicBool::new(true))),
         };
         Self { task: Box::new(task), buffers: Buffers::default() }
@@ -185,8 +188,29 @@ impl<P: Protocol> Task<P> {
         self.needs_more = n_used == 0 && self.session.wants_read(now);
     }
 
+    /// Moves unread output out of a crowded node.
+    fn spool(&mut self, now: Timestamp) {
+        let mut has_more = self.session.is_node_crowded();
+        while has_more {
+            let output = self.session.output();
+            while output.len_in_memory() > 0 {
+                let mut slices = [IoSlice::new(&[])];
+                output.chunks(&mut slices);
+                let len = slices[0].len();
+                self.spooled.extend_from_slice(&slices[0]);
+                output.release(len);
+            }
+            has_more = self.session.deliver_for_disk(now);
+        }
+    }
+
     fn write(&mut self, received: &mut Vec<u8>) {
         let output = self.session.output();
+        if !self.spooled.is_empty() {
+            output.advance(self.spooled.len());
+            received.append(&mut self.spooled);
+            self.is_woken.wake_by_ref();
+        }
         while !output.is_empty() {
             let mut slices = [IoSlice::new(&[])];
             output.chunks(&mut slices);
@@ -218,7 +242,7 @@ impl<P: Protocol> AnyTask for Task<P> {
         self.session.run(now, &Waker::from(Arc::clone(&self.is_woken)));
         self.session.note_idle(buffers.unread.is_empty() && self.pending.is_empty(), now);
         match self.session.output_state(|| now) {
-            OutputState::Writable if buffers.is_full => {}
+            OutputState::Writable if buffers.is_full => self.spool(now),
             OutputState::Writable => self.write(&mut buffers.received),
             OutputState::Held => return true,
             OutputState::Stale => return false,
