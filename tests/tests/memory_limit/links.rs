@@ -1,6 +1,6 @@
 //! Tests that shovels stay within the memory of their node, also while their destinations stall.
 
-use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, eventually, text};
+use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, eventually, text, tool_ok};
 use serde_json::{Value, json};
 
 use super::nodes::Nodes;
@@ -23,7 +23,9 @@ enum End {
 #[derive(Clone, Copy)]
 enum Stall {
     FullQueue,
-    Alarm,
+    MemoryAlarm,
+    /// The node of the shovels cannot write temporary files then.
+    DiskAlarm,
 }
 
 #[test]
@@ -105,7 +107,7 @@ fn large_messages_wait_on_disk_for_a_full_local_queue() {
 
 #[test]
 fn large_amqp10_messages_wait_on_disk_during_a_local_alarm() {
-    stall_shovels(1, [End::Amqp10, End::Local], Stall::Alarm);
+    stall_shovels(1, [End::Amqp10, End::Local], Stall::MemoryAlarm);
 }
 
 #[test]
@@ -115,7 +117,14 @@ fn large_messages_wait_on_disk_for_a_full_amqp10_queue() {
 
 #[test]
 fn large_messages_of_another_member_wait_on_disk_during_a_remote_alarm() {
-    stall_shovels(3, [End::Local, End::Amqp091], Stall::Alarm);
+    stall_shovels(3, [End::Local, End::Amqp091], Stall::MemoryAlarm);
+}
+
+#[test]
+fn large_messages_wait_at_their_source_during_a_disk_alarm() {
+    for from in [End::Amqp091, End::Amqp10] {
+        stall_shovels(1, [from, End::Local], Stall::DiskAlarm);
+    }
 }
 
 /// Blocks shovels that each have a large message and a small one, and then lets them finish.
@@ -143,9 +152,12 @@ fn stall_shovels(n_nodes: usize, [from, to]: [End; 2], stall: Stall) {
         let shovel = json!({"value": value});
         assert_eq!(nodes.http().request("PUT", &path, &shovel.to_string()).0, 201);
     }
-    eventually("every shovel holds a message", TIMEOUT * 6, || {
+    eventually("every shovel holds a message or waits for room", TIMEOUT * 6, || {
         let shovels = nodes.http().get("/api/shovels");
-        let holding = shovels.as_array()?.iter().filter(|it| it["pending"].as_u64() > Some(0));
+        let holding = shovels.as_array()?.iter().filter(|it| match stall {
+            Stall::DiskAlarm if it.to_string().contains("no temporary file") => true,
+            _ => it["pending"].as_u64() > Some(0),
+        });
         (holding.count() == usize::from(N_STALLED)).then_some(())
     });
     nodes.check_peaks();
@@ -182,7 +194,12 @@ fn set_end(shovel: &mut Value, (side, number): (&str, u8), end: End, remote: &No
 
 fn set_stalled(nodes: &Nodes, stall: Stall, is_stalled: bool) {
     match stall {
-        Stall::Alarm => nodes.set_memory_alarm(is_stalled),
+        Stall::MemoryAlarm => nodes.set_memory_alarm(is_stalled),
+        Stall::DiskAlarm => {
+            let limit = if is_stalled { "1000000GB" } else { "50MB" };
+            tool_ok("ctl", &nodes.brokers()[0].data_dir(), &["set_disk_free_limit", limit]);
+            nodes.await_alarm(is_stalled);
+        }
         Stall::FullQueue => {
             let length = if is_stalled { 0 } else { 100 };
             let definition = json!({"max-length": length, "overflow": "reject-publish"});

@@ -133,8 +133,13 @@ impl Nodes {
 
     /// Raises or clears the memory alarm of a standalone broker, and waits for the change.
     pub(super) fn set_memory_alarm(&self, is_raised: bool) {
-        let (watermark, status) = if is_raised { ("0", 503) } else { ("0.6", 200) };
+        let watermark = if is_raised { "0" } else { "0.6" };
         tool_ok("ctl", &self.brokers()[0].data_dir(), &["set_vm_memory_high_watermark", watermark]);
+        self.await_alarm(is_raised);
+    }
+
+    pub(super) fn await_alarm(&self, is_raised: bool) {
+        let status = if is_raised { 503 } else { 200 };
         eventually("the alarm changes", TIMEOUT, || {
             (self.http().request("GET", "/api/health/checks/alarms", "").0 == status).then_some(())
         });

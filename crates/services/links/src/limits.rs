@@ -13,9 +13,6 @@ pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// every prefetch count.
 pub const WINDOW_MESSAGES_MAX: usize = 1 << 16;
 
-/// The size of a message that each link may have in memory, however little is left.
-pub(crate) const BUFFER_BYTES_MAX: usize = 1 << 20;
-
 /// Returns the size of the largest body that a link of this host accepts.
 pub(crate) fn body_bytes_max(host: &dyn Host) -> usize {
     let allowed = host.services().map_or(usize::MAX, Services::message_bytes_max);

@@ -25,7 +25,6 @@ use super::event::{Envelope, Event};
 use super::wire::FRAME_BYTES_MAX;
 use super::{DATA_CHANNEL, Reply};
 use crate::endpoint::Endpoint;
-use crate::limits::BUFFER_BYTES_MAX;
 use crate::message::Message;
 use crate::{Identity, LinkError, LocalSession};
 
@@ -35,6 +34,9 @@ const PROPERTIES_BYTES_MIN: u32 = 1 << 20;
 
 /// The bytes that a buffered request counts besides its message.
 const REQUEST_BYTES: usize = size_of::<Request>();
+
+/// The size above which a reservation lasts until the broker has processed its message.
+const LARGE_BYTES: usize = 1 << 20;
 
 pub(super) struct Local {
     pub(super) session: Box<dyn LocalSession>,
@@ -97,7 +99,7 @@ impl Local {
     /// Ends the reservation of the last batch, which the broker now counts itself, and asks for the
     /// next. A link that cannot publish holds neither memory nor a place in line.
     pub(super) fn poll_memory(&mut self, bytes: Option<usize>, cx: &Context<'_>) -> bool {
-        let is_large = self.reservation.as_ref().is_some_and(|it| it.bytes() > BUFFER_BYTES_MAX);
+        let is_large = self.reservation.as_ref().is_some_and(|it| it.bytes() > LARGE_BYTES);
         if is_large && !self.is_flushed() {
             // Nothing else counts a message that has been read from its file.
             return false;

@@ -273,10 +273,8 @@ impl<'a> Intake<'a> {
             )));
         }
         if share.needs_file(window.pending_bytes(), self.body_bytes) {
-            match BodyFile::create(self.host, self.body_bytes) {
-                Ok(file) => self.file = Some(Box::new(file)),
-                Err(error) => share.check_overflow(self.body_bytes, &error)?,
-            }
+            // Without a file, the body stays in memory, and counts towards the overflow.
+            self.file = BodyFile::create(self.host, self.body_bytes).ok().map(Box::new);
         }
         let body_bytes = if self.file.is_some() { 0 } else { self.body_bytes };
         let n_bytes = self.sections.len() + address.len() + properties.len() + body_bytes;

@@ -22,6 +22,7 @@ use super::{AckMode, Calls, Extras, Limit, Progress, Rewrite, Transfer, Unroutab
 use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request};
 use crate::error::printable;
 use crate::limits::body_bytes_max;
+use crate::message::BodyFile;
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without
@@ -55,6 +56,7 @@ enum Condition {
     Blocked,
     Refused(Refusal),
     Stalled,
+    Starved,
     /// The destination is being reconnected.
     Down,
 }
@@ -87,6 +89,8 @@ pub(super) struct TransferSession<'a> {
     stored: Option<watch::Receiver<u64>>,
     intake: Intake<'a>,
     share: Share,
+    /// Whether the node has neither memory nor disk space for a further message.
+    is_starved: bool,
     window: Window,
     publisher: Publisher,
     unroutable: Option<Unroutable>,
@@ -106,6 +110,8 @@ pub(super) struct TransferSession<'a> {
     /// The recent refusal, and the number of ticks for which it is still shown.
     refusal: Option<(Refusal, u32)>,
     condition: Condition,
+    /// Whether the source has confirmed the first consumer, or none is wanted.
+    has_started: bool,
     n_pending_reported: u64,
 }
 
@@ -140,6 +146,7 @@ impl<'a> TransferSession<'a> {
                 settings.progress.may_be_stream(),
             ),
             share,
+            is_starved: false,
             window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
@@ -156,6 +163,7 @@ impl<'a> TransferSession<'a> {
             n_suspended_ticks: 0,
             refusal: None,
             condition: Condition::Starting,
+            has_started: false,
             n_pending_reported: 0,
             settings,
             source,
@@ -258,14 +266,17 @@ impl<'a> TransferSession<'a> {
         if self.has_source_failed && !self.source.is_usable() {
             return false;
         }
-        let has_room = !self.has_source_failed
-            && self.intake.has_room(&self.window)
-            && (self.intake.is_shedding() || self.share.allows(self.window.pending_bytes()));
+        let host = &*self.link.host;
+        let was_starved = self.is_starved;
+        self.is_starved =
+            self.share.is_overflowing() && BodyFile::create(host, body_bytes_max(host)).is_err();
+        let has_room =
+            !self.has_source_failed && self.intake.has_room(&self.window) && self.has_memory();
         if has_room {
             self.n_suspended_ticks = 0;
         }
         self.source.pause_deliveries(!has_room);
-        let is_stalled = self.n_suspended_ticks > 0 && self.ending.is_none();
+        let is_stalled = self.n_suspended_ticks > 0 && self.ending.is_none() && !self.is_starved;
         let is_reading = has_room || (is_stalled && self.source.deliver_for_disk());
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let intake = &mut self.intake;
@@ -279,23 +290,26 @@ impl<'a> TransferSession<'a> {
             Event::Body(piece) => intake.on_body(piece, window),
             _ => consumer.accept(event),
         });
-        let step =
-            step.and_then(|has_progressed| self.limit_partial_message().map(|()| has_progressed));
-        step.unwrap_or_else(|error| {
+        let has_progressed = step.unwrap_or_else(|error| {
             self.has_source_failed = true;
             self.end(Err(error));
             true
-        })
+        });
+        let partial_bytes = self.source.partial_bytes().unwrap_or(0);
+        if is_reading && self.share.needs_file(self.window.pending_bytes(), partial_bytes) {
+            // After an error, the bytes stay in memory, and count towards the overflow.
+            _ = self.source.store_partial_message(host);
+        }
+        has_progressed || self.is_starved != was_starved
     }
 
-    /// Moves the start of a message of unknown size to a file once it exceeds the link's share.
-    fn limit_partial_message(&mut self) -> Result<(), LinkError> {
-        let bytes = self.source.partial_bytes().unwrap_or(0);
-        if self.has_source_failed || !self.share.needs_file(self.window.pending_bytes(), bytes) {
-            return Ok(());
+    /// Returns whether the link's share allows another read of the source.
+    fn has_memory(&self) -> bool {
+        if self.intake.is_shedding() {
+            // An AMQP 1.0 message is assembled before it is discarded.
+            return !self.is_starved || self.source.partial_bytes().is_none();
         }
-        let stored = self.source.store_partial_message(&*self.link.host);
-        stored.or_else(|error| self.share.check_overflow(bytes, &error))
+        !self.is_starved && self.share.allows(self.window.pending_bytes())
     }
 
     fn count_share(&mut self) {
@@ -378,6 +392,7 @@ impl<'a> TransferSession<'a> {
         let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
             && !self.is_receiving()
+            && !self.intake.is_shedding()
             && self.window.n_pending() == 0;
         if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
             return;
@@ -438,7 +453,8 @@ impl<'a> TransferSession<'a> {
                 // A new consumer has a whole prefetch count, on top of the pending messages.
                 self.consumer.start(n_received, &mut self.source);
             }
-            if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
+            let has_room = self.window.n_pending() == 0 && !self.is_starved;
+            if self.intake.is_shedding() && has_room && !self.intake.is_busy() {
                 self.intake.stop_shedding(&mut self.source);
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;
@@ -449,6 +465,7 @@ impl<'a> TransferSession<'a> {
         self.report_condition();
         let needs_tick = self.window.n_pending() > 0
             || self.is_receiving()
+            || self.is_starved
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()
@@ -527,12 +544,11 @@ impl<'a> TransferSession<'a> {
         if let Some(tag) = &tag {
             self.link.status.set_field("consumer_tag", printable(tag.as_str()).as_str().into());
         }
+        self.has_started |= tag.is_some() || matches!(self.demand, Demand::Paused);
         let Some(destination) = &self.destination else { return };
-        let has_started = self.condition != Condition::Starting
-            || tag.is_some()
-            || matches!(self.demand, Demand::Paused);
         let condition = match self.refusal {
-            _ if !has_started => return,
+            _ if self.is_starved && self.window.n_pending() == 0 => Condition::Starved,
+            _ if !self.has_started => return,
             _ if destination.blocked_reason().is_some() => Condition::Blocked,
             Some((refusal, _)) => Condition::Refused(refusal),
             None if self.n_stalled_ticks >= STALL_TICKS => Condition::Stalled,
@@ -544,6 +560,11 @@ impl<'a> TransferSession<'a> {
         let reason = match condition {
             Condition::Starting | Condition::Down | Condition::Running => {
                 return self.link.status.set_state(LinkState::Running);
+            }
+            Condition::Starved => {
+                let reason = "other links hold the memory, and no temporary file can be written: \
+                              check this node's free disk space and open file limit";
+                return self.link.status.set_state(LinkState::Blocked(reason.into()));
             }
             Condition::Blocked => {
                 let reason = destination.blocked_reason().unwrap_or_default();
@@ -583,9 +604,8 @@ impl<'a> TransferSession<'a> {
     fn note_ending(&self, reply_code: Option<u16>) {
         let progress = &self.settings.progress;
         progress.set_rejected(!self.has_source_failed && is_rejection(reply_code));
-        let has_refused_consumer = self.has_source_failed
-            && reply_code == Some(PRECONDITION_FAILED)
-            && self.condition == Condition::Starting;
+        let has_refused_consumer =
+            self.has_source_failed && reply_code == Some(PRECONDITION_FAILED) && !self.has_started;
         if has_refused_consumer && progress.stream_offset().is_some() {
             progress.rule_out_stream();
         }

@@ -3,15 +3,11 @@
 //! They are counted apart from the node's memory budget, where a stalled destination would keep
 //! publishers waiting for good. A link with an empty window never waits for another link, which
 //! may be stalled by the very queue that this one drains. A large body that does not fit goes to a
-//! temporary file instead.
+//! temporary file instead. Only while there is no disk space for those is the total a hard limit.
 
-use std::io;
 use std::sync::Arc;
 
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
-
-use crate::LinkError;
-use crate::limits::BUFFER_BYTES_MAX;
 
 /// The total for all links, in full windows.
 const TOTAL_WINDOWS: usize = 8;
@@ -27,7 +23,7 @@ pub(super) struct Share {
     total: Arc<MemoryBudget>,
     charge: Charge,
     window_bytes: usize,
-    /// The memory of the other links above which a large body that has no file is refused.
+    /// The memory of the other links above which this one reads only if it can write files.
     overflow_bytes: usize,
 }
 
@@ -56,20 +52,10 @@ impl Share {
         body_bytes > UNCOUNTED_BYTES_MAX && !self.allows(pending_bytes + body_bytes)
     }
 
-    /// Fails unless such a body may stay in memory, because its file has failed with `error`.
-    pub(super) fn check_overflow(
-        &self,
-        body_bytes: usize,
-        error: &io::Error,
-    ) -> Result<(), LinkError> {
-        let others = self.total.used() - self.charge.bytes();
-        if body_bytes <= BUFFER_BYTES_MAX || others <= self.overflow_bytes {
-            return Ok(());
-        }
-        Err(LinkError::new(format!(
-            "a message stays at the source, because other links hold the memory and no temporary \
-             file is available: {error}"
-        )))
+    /// Returns whether the other links hold so much that this one must not read without a file.
+    /// Its own bytes are left out, so that the link with the most can complete its message.
+    pub(super) fn is_overflowing(&self) -> bool {
+        self.total.used() - self.charge.bytes() > self.overflow_bytes
     }
 
     /// Records the size of all that the link holds in memory.
@@ -83,21 +69,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn body_without_a_file_stays_in_memory_until_other_links_hold_too_much() {
+    fn overflow_stops_neither_the_largest_holder_nor_a_draining_link() {
         let total = Arc::<MemoryBudget>::default();
         let [mut first, mut second] = [(); 2].map(|()| Share::new(Arc::clone(&total), 100));
-        let large = BUFFER_BYTES_MAX + 1;
-        let full = io::Error::other("the disk is full");
         first.count(100 * OVERFLOW_WINDOWS);
-        second.check_overflow(large, &full).unwrap();
-        first.count(100 * OVERFLOW_WINDOWS + 1);
-        first.check_overflow(large, &full).unwrap();
-        assert!(
-            second.check_overflow(large, &full).unwrap_err().to_string().ends_with("disk is full")
-        );
-        second.check_overflow(BUFFER_BYTES_MAX, &full).unwrap();
-        second.allow_draining(large);
-        second.check_overflow(large, &full).unwrap();
+        assert!(!second.is_overflowing());
+        first.count(100 * OVERFLOW_WINDOWS + 50);
+        assert!(second.is_overflowing() && !first.is_overflowing());
+        second.allow_draining(50);
+        assert!(!second.is_overflowing());
     }
 
     #[test]
