@@ -107,6 +107,9 @@ impl Outbox {
         }
         for frame in frames {
             let frame: PeerFrame = frame.into();
+            if frame.is_optional() && inner.version < frame.min_version() {
+                continue;
+            }
             inner.frame_bytes += frame.n_messages() * OVERHEAD_BYTES + frame.payload_bytes();
             inner.frames.push(frame);
         }

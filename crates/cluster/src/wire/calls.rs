@@ -88,8 +88,8 @@ pub enum ProxyCall {
         /// The sender's time.
         sent_at: Timestamp,
     },
-    /// Announces the sender's place among the nodes that have a huge message to move, from feature
-    /// level 4 on. It holds until the next one, or until the sender's connection closes.
+    /// Announces the sender's place among the nodes that have a huge message to move. It
+    /// holds until the next one, or until the sender's connection closes.
     ClaimHugeTurn {
         /// The lowest goes first. `None` if the sender has no such message.
         number: Option<u64>,

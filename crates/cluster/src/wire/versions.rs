@@ -78,6 +78,13 @@ impl Frame {
 }
 
 impl PeerFrame {
+    /// Returns whether the frame is sent at every feature level, and left out for an older peer.
+    #[must_use]
+    pub fn is_optional(&self) -> bool {
+        let Self::Proxy(message) = self else { return false };
+        matches!(**message, ProxyMessage::Call(ProxyCall::ClaimHugeTurn { .. }))
+    }
+
     /// Like [`Frame::min_version`].
     pub(crate) fn min_version(&self) -> u16 {
         match self {

@@ -3,12 +3,11 @@
 //! A node cannot refuse what its peers replicate or deliver to it, and holds up to three copies of
 //! each such message. So before it reads a huge one from a client or the disk, it announces a
 //! number above all that it knows, and the lowest number goes first. Only memory depends on this:
-//! after a lost or late frame, and below feature level 4, two nodes may go at once.
+//! after a lost or late frame, and beside an older release, two nodes may go at once.
 
 use std::collections::BTreeMap;
 
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::ProxyCall;
 use leveret_engine::Timestamp;
 use leveret_frontend::memory::MemoryBudget;
@@ -30,8 +29,6 @@ pub(crate) struct HugeTurns(Mutex<Claims>);
 struct Claims {
     of_peers: BTreeMap<NodeId, u64>,
     own: Option<Claim>,
-    /// Whether the feature level lets this node announce its numbers.
-    is_announcing: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -57,7 +54,7 @@ impl HugeTurns {
         // The lock keeps this frame ahead of the one that ends the turn.
         let claims = self.0.lock();
         let number = claims.own_number();
-        if number.is_some() && claims.is_announcing {
+        if number.is_some() {
             peers.send_frame(peer, ProxyCall::ClaimHugeTurn { number });
         }
     }
@@ -66,16 +63,10 @@ impl HugeTurns {
     pub(crate) fn review(&self, memory: &MemoryBudget, peers: &Peers, now: Timestamp) {
         let Some(me) = peers.membership() else { return };
         let mut claims = self.0.lock();
-        let mut before = claims.own_number();
-        if !claims.is_announcing && peers.is_cluster_at(FeatureLevel::V4) {
-            // No peer knows the claim from before the rise, so it waits for theirs from now on.
-            claims.is_announcing = true;
-            claims.own.take_if(|own| !own.has_turn);
-            before = None;
-        }
+        let before = claims.own_number();
         claims.advance(me.node, memory, now);
         let number = claims.own_number();
-        if number != before && claims.is_announcing {
+        if number != before {
             for peer in peers.send_queues().connected() {
                 peers.send_frame(peer, ProxyCall::ClaimHugeTurn { number });
             }

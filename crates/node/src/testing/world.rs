@@ -694,7 +694,12 @@ impl World {
                 messages.iter_mut().for_each(rewrite);
             }
             bytes.clear();
-            let version = self.metadata().feature_level().protocol_version();
+            let level = if frame.is_optional() {
+                FeatureLevel::SUPPORTED
+            } else {
+                self.metadata().feature_level()
+            };
+            let version = level.protocol_version();
             frame.encode_as(version, 0, &mut bytes).expect("a frame that the feature level allows");
             if self.traces {
                 self.digest.write(&bytes);

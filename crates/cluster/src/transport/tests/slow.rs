@@ -103,6 +103,18 @@ async fn frame_connection_survives_a_slow_connection_and_closes_on_a_stalled_one
 }
 
 #[tokio::test(start_paused = true)]
+async fn optional_frame_is_left_out_for_an_older_peer() {
+    for (version, n_frames) in [(6, 0), (7, 1)] {
+        let (near, _far) = slow_path(usize::MAX);
+        let outbox = Outbox::default();
+        outbox.open(version, Span::none());
+        outbox.send([crate::wire::calls::ProxyCall::ClaimHugeTurn { number: None }]);
+        outbox.set_idle(near.writer, Vec::new());
+        assert_eq!(outbox.take_due().map_or(0, |batch| batch.frames.len()), n_frames);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn frames_are_late_while_a_large_one_passes() {
     let (near, far) = slow_path(usize::MAX);
     let outbox = Outbox::default();
