@@ -3,7 +3,7 @@
 //! A broker closes a connection that is not read for 30 s, which counts against the delivery limit
 //! of all its unacknowledged messages and deletes its exclusive queues. Before that happens the
 //! intake starts *shedding*: it reads on, keeps only the delivery tags, and requeues those messages
-//! once the window has drained.
+//! once the link has room again.
 //!
 //! Hot path: small messages share an allocation.
 
@@ -254,6 +254,12 @@ impl<'a> Intake<'a> {
             self.stream_offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
             self.is_stream.get_or_insert_with(|| self.stream_offset.is_some());
         }
+        if self.is_shedding() && self.is_stream() {
+            // Only this first message has shown it.
+            return Err(LinkError::new(
+                "the link has had no room to read the stream, and reconnects",
+            ));
+        }
         if let Some(tags) = &mut self.shed {
             tags.push(self.tag);
             return Ok(Fate::Left);
@@ -308,6 +314,21 @@ mod tests {
 
     use super::*;
     use crate::testing::Harness;
+    use crate::transfer::tests::at_offset;
+
+    #[test]
+    fn first_message_of_a_stream_is_not_shed() {
+        let mut hook =
+            |_: &Delivery<'_>, _: &mut Outgoing| Ok::<_, LinkError>(MessageAction::Forward);
+        let harness = Harness::new(LinkKind::DynamicShovel);
+        let share = Share::new(Arc::default(), usize::MAX);
+        let mut intake = Intake::new(&*harness.cx.host, &mut hook, 4096, 100, u64::MAX, true);
+        intake.expected = Expected::Header;
+        intake.address = vec![0, 0];
+        intake.start_shedding();
+        let error = intake.on_header(1, &at_offset(7), &mut Window::default(), &share).unwrap_err();
+        assert!(error.to_string().contains("no room to read the stream"), "{error}");
+    }
 
     #[test]
     fn body_beyond_the_memory_of_the_node_is_refused_at_its_announced_size() {

@@ -66,6 +66,8 @@ enum Call {
     Forwarded(Responder),
     /// The check for an empty queue, sent after this many deliveries.
     Probe(u64),
+    /// The same, if deliveries may have been discarded since.
+    StaleProbe,
 }
 
 /// The demand for messages, according to [`Transfer::active`].
@@ -380,6 +382,9 @@ impl<'a> TransferSession<'a> {
         // Without a prefetch count, shedding would read the whole queue.
         if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
             self.intake.start_shedding();
+            if matches!(self.call, Some(Call::Probe(_))) {
+                self.call = Some(Call::StaleProbe);
+            }
         }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let is_stalled = self.n_stalled_ticks.max(self.n_suspended_ticks) >= SHRINK_TICKS;
@@ -393,6 +398,7 @@ impl<'a> TransferSession<'a> {
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
             && !self.is_receiving()
             && !self.intake.is_shedding()
+            && !self.is_starved
             && self.window.n_pending() == 0;
         if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
             return;
@@ -454,7 +460,7 @@ impl<'a> TransferSession<'a> {
                 self.consumer.start(n_received, &mut self.source);
             }
             let has_room = self.window.n_pending() == 0 && !self.is_starved;
-            if self.intake.is_shedding() && has_room && !self.intake.is_busy() {
+            if self.intake.is_shedding() && has_room && !self.is_receiving() {
                 self.intake.stop_shedding(&mut self.source);
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;

@@ -95,7 +95,7 @@ fn only(tag: u64) -> Seen {
 }
 
 /// Returns the properties of a stream's message.
-fn at_offset(offset: i64) -> Vec<u8> {
+pub(super) fn at_offset(offset: i64) -> Vec<u8> {
     let headers = Table(vec![("x-stream-offset".into(), Value::Long(offset))]).to_bytes();
     PropertiesWriter { headers: Some(&headers), ..Default::default() }.to_bytes().unwrap()
 }
