@@ -92,6 +92,9 @@ impl StateMachine for MetadataApplier {
         {
             return Some(Err(error).into());
         }
+        if command.basic().is_some_and(|basic| !self.mirroring.admit(basic)) {
+            return Some(TopologyOutcome { outcome: Ok(Outcome::Done), next: Vec::new() });
+        }
         let is_recent = |basic| self.recent.contains(basic);
         // The write lock would stop the routing of all other connections.
         let repeated = self.state.topology().read().repeated_outcome(command);
@@ -115,6 +118,11 @@ impl StateMachine for MetadataApplier {
             }
         }
         let mut outcome = self.change(command, CommandSource::Local, now, |topology| {
+            if let Some(basic) = command.basic()
+                && self.mirroring.deletes_converting(basic, topology)
+            {
+                return None;
+            }
             let submitted = topology.submit_command(command).transpose()?;
             let repeats = |basic| is_recent(basic) && topology.is_durable_change(basic);
             (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)

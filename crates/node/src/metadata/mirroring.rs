@@ -2,14 +2,16 @@
 //!
 //! A queue that needs mirrors when it is declared goes through Raft at once. An existing one is
 //! *converted*: its node proposes [`Command::Mirrored`] with the queue's id, and the queue stays in
-//! use meanwhile.
+//! use meanwhile. Its deletion then goes through Raft too, or the conversion would bring it back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel};
 use leveret_engine::exchange::delay;
-use leveret_engine::{Change, Command, QueueMeta, Timestamp};
+use leveret_engine::{Change, Command, QueueId, QueueMeta, Timestamp, Topology};
+use parking_lot::Mutex;
 
 use crate::proposals::{Deletions, MetadataProposer};
 use crate::state::{NodeState, Peers, is_created_by};
@@ -27,6 +29,9 @@ pub(super) struct Mirroring {
     is_due: AtomicBool,
     /// The callback of each pending conversion holds a clone.
     in_flight: Arc<()>,
+    /// The queues whose conversion has been proposed. A failed proposal may still be committed, so
+    /// a queue stays until it is committed or gone. Locked after the topology.
+    converting: Mutex<BTreeSet<QueueId>>,
     has_warned_of_queue: AtomicBool,
     has_warned_of_exchange: AtomicBool,
 }
@@ -44,6 +49,7 @@ impl Mirroring {
             deletions: Arc::clone(deletions),
             is_due: AtomicBool::default(),
             in_flight: Arc::default(),
+            converting: Mutex::default(),
             has_warned_of_queue: AtomicBool::default(),
             has_warned_of_exchange: AtomicBool::default(),
         }
@@ -85,7 +91,13 @@ impl Mirroring {
             return;
         }
         let own = |queue| is_created_by(queue, me.incarnation);
-        let commands = self.state.topology().read().conversions(own, CONVERSIONS_MAX);
+        let commands = {
+            let topology = self.state.topology().read();
+            self.converting
+                .lock()
+                .retain(|id| topology.queue_by_id(*id).is_some() && !topology.is_committed(*id));
+            topology.conversions(own, CONVERSIONS_MAX)
+        };
         for command in commands {
             // The next scan finds a conversion that has failed.
             self.request_scan();
@@ -94,7 +106,31 @@ impl Mirroring {
         }
     }
 
-    /// Deletes a queue again that this node deleted while its conversion was being committed.
+    /// Notes a command that is about to be proposed, if it converts a queue. Returns `false` if
+    /// that queue has been deleted since the scan.
+    pub(super) fn admit(&self, command: &Command) -> bool {
+        let (Some(Some(id)), Command::DeclareQueue(_)) = (command.mirrored(), command.inner())
+        else {
+            return true;
+        };
+        let topology = self.state.topology().read();
+        let exists = topology.queue_by_id(id).is_some();
+        if exists {
+            self.converting.lock().insert(id);
+        }
+        exists
+    }
+
+    /// Returns whether a command deletes a queue that is being converted, and so needs Raft.
+    pub(super) fn deletes_converting(&self, command: &Command, topology: &Topology) -> bool {
+        let Command::DeleteQueue { vhost, name, id } = command.inner() else { return false };
+        topology.queue(vhost, name).is_some_and(|queue| {
+            id.is_none_or(|id| id == queue.id) && self.converting.lock().contains(&queue.id)
+        })
+    }
+
+    /// Deletes a queue again that was removed before its conversion was applied: it has lost its
+    /// name to another node, or its deletion has overtaken the conversion on the way to Raft.
     /// `change` is an effect of the committed `command`.
     pub(super) fn delete_if_revived(&self, command: &Command, change: &Change, now: Timestamp) {
         let (Change::QueueAdded(queue), Some(me)) = (change, self.peers.membership()) else {

@@ -448,11 +448,41 @@ fn queue_that_is_deleted_during_its_conversion_stays_deleted() {
     mirror_all(&mut world);
     let (node, now) = (world.node(0).unwrap(), world.time());
     node.set_lease(now.plus(1_000), now);
-    assert!(node.propose(delete_queue("q"), now, Box::new(|_| {})).is_some());
+    assert!(node.propose(delete_queue("q"), now, Box::new(|_| {})).is_none());
     world.pump();
     world.run_for(100);
     wait_until_gone(&mut world, "q");
     assert!(world.metadata().queue(queue).is_none());
+}
+
+#[test]
+fn conversion_does_not_replace_the_successor_of_a_deleted_queue() {
+    let mut world = ready(World::new(3, 15));
+    let old = declare_transient(&mut world, 0, "q");
+    mirror_all(&mut world);
+    let mut deleter = client(&world, 0);
+    let (node, now) = (world.node(0).unwrap(), world.time());
+    node.set_lease(now.plus(1_000), now);
+    deleter.call(Call::Command(delete_queue("q")));
+    assert_eq!(find(&world, 0, "q"), Some(old), "the deletion waits for Raft");
+    assert!(matches!(answer(&mut world, &mut deleter), Answer::Applied(Ok(_))));
+    assert!(world.committed_topology().queue("/", "q").is_none());
+    let new = declare_transient(&mut world, 0, "q");
+    assert_ne!(new, old);
+    publish(&mut world, 1, new, 0..5);
+    world.run_for(4_000);
+    assert_eq!(drain(&mut world, new), Vec::from_iter(0..5));
+}
+
+#[test]
+fn conversion_of_a_queue_that_was_deleted_since_the_scan_is_not_proposed() {
+    let mut world = ready(World::new(3, 20));
+    let queue = Some(declare_transient(&mut world, 0, "q"));
+    apply(&mut world, 0, delete_queue("q"));
+    let command = Box::new(Command::DeclareQueue(transient_queue("q")));
+    let (node, now) = (world.node(0).unwrap(), world.time());
+    assert!(node.propose(Command::Mirrored { queue, command }, now, Box::new(|_| {})).is_some());
+    wait_until_gone(&mut world, "q");
 }
 
 #[test]
