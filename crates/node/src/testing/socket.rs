@@ -8,6 +8,7 @@ use std::task::{Wake, Waker};
 use leveret_engine::Timestamp;
 use leveret_frontend::Peer;
 use leveret_frontend::contract::Protocol;
+use leveret_frontend::memory::MemoryBudget;
 
 use crate::client::{ClientSession, OutputState};
 use crate::node::Node;
@@ -39,8 +40,8 @@ struct Buffers {
 
 struct Task<P> {
     session: ClientSession<P>,
-    /// The most bytes of one read.
-    read_bytes: usize,
+    /// The budget to which the reads are scaled. Its limits may be set after the client connects.
+    memory: Arc<MemoryBudget>,
     /// The bytes that the task has read and the session has not consumed.
     pending: Vec<u8>,
     /// Whether the session wants more bytes before it consumes those.
@@ -79,19 +80,21 @@ impl Socket {
         let mut session =
             node.open_session(peer, Endpoints { local: "test".into(), tls: None }, now);
         configure(session.protocol_mut());
-        let scaled = node.memory().limits().huge / READS_PER_HUGE_MESSAGE;
-        Self::with_read_size(session, READ_BYTES.min(scaled))
+        Self::scaled_to(session, Arc::clone(node.memory()))
     }
 
     /// Runs a session that is open already.
     pub(crate) fn of<P: Protocol + 'static>(session: ClientSession<P>) -> Self {
-        Self::with_read_size(session, READ_BYTES)
+        Self::scaled_to(session, Arc::default())
     }
 
-    fn with_read_size<P: Protocol + 'static>(session: ClientSession<P>, read_bytes: usize) -> Self {
+    fn scaled_to<P: Protocol + 'static>(
+        session: ClientSession<P>,
+        memory: Arc<MemoryBudget>,
+    ) -> Self {
         let task = Task {
             session,
-            read_bytes,
+            memory,
             pending: Vec::new(),
             needs_more: false,
             spooled: Vec::new(),
@@ -177,7 +180,8 @@ impl<P: Protocol> Task<P> {
                 return;
             }
         }
-        let n_bytes = buffers.unread.len().min(self.session.read_limit()).min(self.read_bytes);
+        let read_bytes = READ_BYTES.min(self.memory.limits().huge / READS_PER_HUGE_MESSAGE);
+        let n_bytes = buffers.unread.len().min(self.session.read_limit()).min(read_bytes);
         self.pending.extend(buffers.unread.drain(..n_bytes));
         self.receive_pending(now);
     }
