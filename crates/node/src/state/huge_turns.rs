@@ -4,6 +4,9 @@
 //! each such message. So before it reads a huge one from a client or the disk, it announces a
 //! number above all that it knows, and the lowest number goes first. Only memory depends on this:
 //! after a lost or late frame, and beside an older release, two nodes may go at once.
+//!
+//! A node that has such a message in memory may pass it on, as a dead letter or a delivery. It
+//! announces [`HOLDING`] meanwhile, so that no turn begins.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,9 @@ const CROSSING_MS: u64 = 50;
 /// The longest turn, in milliseconds. A message that takes longer goes on beside the next.
 const TURN_MS_MAX: u64 = 10_000;
 
+/// The number that precedes all claims.
+const HOLDING: u64 = 0;
+
 /// This node's view of the turns.
 #[derive(Default)]
 pub(crate) struct HugeTurns(Mutex<Claims>);
@@ -29,24 +35,25 @@ pub(crate) struct HugeTurns(Mutex<Claims>);
 struct Claims {
     of_peers: BTreeMap<NodeId, u64>,
     own: Option<Claim>,
+    /// The highest number so far. A peer's claim is hidden while it announces [`HOLDING`].
+    highest: u64,
+    /// Since when a huge message is in memory.
+    huge_since: Option<Timestamp>,
+    /// Whether that is shorter than the longest turn.
+    is_holding: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Claim {
     number: u64,
-    has_turn: bool,
-    /// When it was announced, or when its turn began.
+    /// When it was announced.
     since: Timestamp,
 }
 
 impl HugeTurns {
     /// Records the number of a peer, or that it has none.
     pub(crate) fn note_claim(&self, peer: NodeId, number: Option<u64>) {
-        let of_peers = &mut self.0.lock().of_peers;
-        match number {
-            Some(number) => of_peers.insert(peer, number),
-            None => of_peers.remove(&peer),
-        };
+        self.0.lock().note(peer, number);
     }
 
     /// Tells a newly connected peer this node's number, which it forgets with each connection.
@@ -75,26 +82,37 @@ impl HugeTurns {
 }
 
 impl Claims {
+    fn note(&mut self, peer: NodeId, number: Option<u64>) {
+        self.highest = self.highest.max(number.unwrap_or(HOLDING));
+        match number {
+            Some(number) => self.of_peers.insert(peer, number),
+            None => self.of_peers.remove(&peer),
+        };
+    }
+
     fn own_number(&self) -> Option<u64> {
-        self.own.map(|claim| claim.number)
+        if self.is_holding { Some(HOLDING) } else { self.own.map(|claim| claim.number) }
     }
 
     fn advance(&mut self, me: NodeId, memory: &MemoryBudget, now: Timestamp) {
-        self.own.take_if(|own| match own.has_turn {
-            true => !memory.has_huge() || now.since(own.since) >= TURN_MS_MAX,
-            false => !memory.wants_turn(),
-        });
-        let Some(own) = &mut self.own else {
-            let number = self.of_peers.values().max().map_or(0, |last| last.saturating_add(1));
-            self.own = memory.wants_turn().then_some(Claim { number, has_turn: false, since: now });
+        self.huge_since = memory.has_huge().then(|| self.huge_since.unwrap_or(now));
+        self.is_holding = self.huge_since.is_some_and(|since| now.since(since) < TURN_MS_MAX);
+        let wants_turn = memory.wants_turn();
+        self.own.take_if(|_| !wants_turn);
+        if self.is_holding || !wants_turn {
             return;
-        };
+        }
+        let own = self.own.get_or_insert_with(|| {
+            self.highest = self.highest.saturating_add(1);
+            Claim { number: self.highest, since: now }
+        });
         let is_first =
             self.of_peers.iter().all(|(peer, number)| (own.number, me) < (*number, *peer));
-        if is_first && !own.has_turn && now.since(own.since) >= CROSSING_MS {
-            own.has_turn = true;
-            own.since = now;
+        if is_first && now.since(own.since) >= CROSSING_MS {
             memory.give_turn();
+            self.own = None;
+            self.huge_since = Some(now);
+            self.is_holding = true;
         }
     }
 }
@@ -125,15 +143,30 @@ mod tests {
         let (memory, [mut first, mut second]) = waiting_uploads();
         let mut claims = Claims::default();
         claims.advance(NodeId(2), &memory, Timestamp(0));
-        claims.of_peers.extend([(NodeId(1), 0), (NodeId(3), 0)]);
+        claims.note(NodeId(1), Some(1));
+        claims.note(NodeId(3), Some(1));
         claims.advance(NodeId(2), &memory, Timestamp(100));
         assert!(!is_granted(&mut first));
-        claims.of_peers.insert(NodeId(1), 1);
+        claims.note(NodeId(1), Some(2));
         claims.advance(NodeId(2), &memory, Timestamp(200));
         assert!(is_granted(&mut first) && !is_granted(&mut second));
         drop(first);
         claims.advance(NodeId(2), &memory, Timestamp(300));
-        assert_eq!(claims.own_number(), Some(2));
+        assert_eq!(claims.own_number(), Some(3));
+    }
+
+    #[test]
+    fn message_from_a_peer_delays_every_turn_until_it_leaves_the_memory() {
+        let (memory, [mut first, _second]) = waiting_uploads();
+        let mut claims = Claims::default();
+        claims.advance(NodeId(1), &memory, Timestamp(0));
+        let body = memory.track(vec![0; 1 << 20].into());
+        claims.advance(NodeId(1), &memory, Timestamp(100));
+        assert_eq!(claims.own_number(), Some(HOLDING));
+        drop(body);
+        assert!(!is_granted(&mut first));
+        claims.advance(NodeId(1), &memory, Timestamp(200));
+        assert!(is_granted(&mut first));
     }
 
     #[test]

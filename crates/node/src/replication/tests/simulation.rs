@@ -249,6 +249,13 @@ fn delivery_whose_ack_is_lost_with_its_connection_counts_as_failed() {
 }
 
 #[test]
+fn next_huge_message_waits_while_another_node_forwards_one() {
+    let case = "1798951009586:Bodies,FanoutExchange,ForwardedExchange,LargeMessages,\
+                MirroredChangingQueue,Paging,Requeue,SmallBudget,SmallWindow:1,3,4,6,9,13,14,27";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
     assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
 }
