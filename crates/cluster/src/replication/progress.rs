@@ -549,7 +549,8 @@ mod tests {
 
     #[test]
     fn large_snapshot_part_extends_the_resend_timeout() {
-        let (now, at) = (Timestamp(1_000), Position::default());
+        let now = Timestamp(1_000);
+        let at = Position::default();
         let (queue, epoch, leader) = (QueueId(1), Epoch(1), NodeId(1));
         let header =
             LeaderHeader { queue, epoch, leader, cfg: ConfigVersion(1), commit: OpIndex(0) };
@@ -571,7 +572,10 @@ mod tests {
     #[test]
     fn snapshot_parts_are_pipelined_up_to_the_window() {
         let (now, at, has) = (Timestamp(1_000), Position::default(), vec![(0, 7)]);
-        let (queue, node, rid, epoch) = (QueueId(1), NodeId(2), ReplicaId(2), Epoch(1));
+        let queue = QueueId(1);
+        let node = NodeId(2);
+        let rid = ReplicaId(2);
+        let epoch = Epoch(1);
         let header = LeaderHeader {
             queue,
             epoch,
@@ -614,15 +618,21 @@ mod tests {
 
     #[test]
     fn snapshot_restarts_if_the_follower_reports_other_messages() {
-        let (now, at) = (Timestamp(1_000), Position::default());
-        let (queue, node, rid, epoch) = (QueueId(1), NodeId(2), ReplicaId(2), Epoch(1));
-        let (leader, cfg) = (NodeId(1), ConfigVersion(1));
+        let now = Timestamp(1_000);
+        let at = Position::default();
+        let queue = QueueId(1);
+        let node = NodeId(2);
+        let rid = ReplicaId(2);
+        let epoch = Epoch(1);
+        let leader = NodeId(1);
+        let cfg = ConfigVersion(1);
         let header = LeaderHeader { queue, epoch, leader, cfg, commit: OpIndex(0) };
         let mut follower = Progress::new(node, rid, OpIndex(0), now);
         follower.begin_snapshot(at, Vec::new(), now);
         // Sends a part if it is due, receives an ack, and returns the resulting request.
         let mut exchange = |part: u32, next: u32, has: RetainedPositions| {
-            let (next_part, mut fx) = (NextPart::OnArrival, Effects::default());
+            let next_part = NextPart::OnArrival;
+            let mut fx = Effects::default();
             let prepared = PreparedPart { at, part, next_part, natural: false, state: [].into() };
             follower.send_part(header, prepared, now, &mut fx);
             let ack = SnapshotAck { queue, node, rid, epoch, at, next, has };

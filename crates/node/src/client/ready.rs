@@ -109,7 +109,7 @@ impl ReadyConsumers {
                 _ => {}
             }
             let budget = Budget { records: SHARE_RECORDS, bytes: room.min(share) as u32 };
-            let more = self.take(&entry, (budget, taking), to.protocol, services, turn);
+            let more = self.take(&entry, budget, taking, to.protocol, services, turn);
             self.encode(&entry.source, &mut to, services, turn);
             match entry.source {
                 _ if !more => {}
@@ -129,7 +129,8 @@ impl ReadyConsumers {
     fn take(
         &mut self,
         entry: &Ready,
-        (budget, taking): (Budget, Taking),
+        budget: Budget,
+        taking: Taking,
         protocol: Option<&'static str>,
         services: &ClientServices,
         turn: &mut Turn<'_>,

@@ -127,8 +127,10 @@ impl ReplicaDriver {
 
     /// Returns the log, unless it must not receive this message yet. The leader then resends it.
     pub(crate) fn replica_for(&mut self, message: &ReplicaMessage) -> Option<&mut Replica> {
-        let is_early = self.state.incoming().is_some_and(|it| it.is_early(message));
-        self.replica_mut().filter(|_| !is_early)
+        if self.state.incoming().is_some_and(|it| it.is_early(message)) {
+            return None;
+        }
+        self.replica_mut()
     }
 
     /// Returns whether the replica is live, rather than recovered and waiting for its assignment.

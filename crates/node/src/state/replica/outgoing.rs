@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn chunks_are_listed_again_only_if_the_follower_has_other_messages() {
-        let (node, at) = (NodeId(2), Position::default());
+        let node = NodeId(2);
+        let at = Position::default();
         let mut snapshots = OutgoingSnapshots::default();
         let mut keeps_list = |part: u32, has: Vec<(u8, u64)>| {
             snapshots.request(vec![SnapshotRead { node, at, part, has }]);
