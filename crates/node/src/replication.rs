@@ -142,7 +142,7 @@ impl ReplicaManager {
             {
                 let is_paced = self.paces_catch_up(&message);
                 self.executor.with_driver(&cell, &mut turn, |driver, now, fx| {
-                    let Some(replica) = driver.replica_for(&message) else { return };
+                    let Some(replica) = driver.replica_for(&message, fx) else { return };
                     if is_paced && replica.log().durable() < replica.log().end().index {
                         // The entries stay with the leader, which sends them again.
                         return;

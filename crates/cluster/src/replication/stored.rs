@@ -16,6 +16,7 @@ pub use crate::renamed::stored::*;
 pub use producers::Producers;
 
 use super::log::{Entry, Payload};
+use super::messages::RetainedPositions;
 use super::replica::RecoveredReplica;
 use crate::ids::{Position, ProducerId, ReplicaId};
 use crate::shared_bytes;
@@ -88,6 +89,36 @@ pub enum SnapshotPayload {
     State(#[serde(with = "shared_bytes")] Arc<[u8]>),
     /// The empty first part. The follower responds with the messages that it already has.
     Begins,
+}
+
+/// Identifies the list of chunks that a part's number refers to. From feature level 4, it precedes
+/// the payload of every part but the first.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkListId {
+    /// Unique within a leader epoch.
+    pub number: u64,
+    /// The follower's messages, which the list leaves out.
+    pub has: RetainedPositions,
+}
+
+impl ChunkListId {
+    /// Its first byte, with which no [`SnapshotPayload`] begins.
+    const TAG: u8 = 0x7f;
+
+    /// Encodes the id, followed by `payload`.
+    #[must_use]
+    pub fn with_payload(&self, payload: &SnapshotPayload) -> Arc<[u8]> {
+        let mut out = vec![Self::TAG];
+        write(&(self, payload), &mut out);
+        out.into()
+    }
+
+    /// Splits a part's contents into the id and the payload, if they begin with an id.
+    #[must_use]
+    pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        postcard::take_from_bytes(bytes.strip_prefix(&[Self::TAG])?).ok()
+    }
 }
 
 /// A chunk of messages, as the leader's store has it.
@@ -236,7 +267,8 @@ impl SnapshotPayload {
     /// # Errors
     /// [`ReplicaDecodeError`].
     pub fn read(bytes: &[u8]) -> Result<Self, ReplicaDecodeError> {
-        match postcard::take_from_bytes(bytes) {
+        let payload = ChunkListId::split(bytes).map_or(bytes, |(_, payload)| payload);
+        match postcard::take_from_bytes(payload) {
             Ok((state, [])) => Ok(state),
             _ => Err(ReplicaDecodeError),
         }

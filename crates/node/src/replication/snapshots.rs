@@ -11,12 +11,12 @@
 mod throttle;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::sync_batch_size;
-use leveret_cluster::replication::stored::{SnapshotChunk, SnapshotPayload};
+use leveret_cluster::metadata::{FeatureLevel, sync_batch_size};
+use leveret_cluster::replication::stored::{ChunkListId, SnapshotChunk, SnapshotPayload};
 use leveret_cluster::replication::{NextPart, SnapshotRead};
 use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
 use leveret_engine::{Corrupt, Timestamp};
@@ -40,6 +40,8 @@ pub(crate) struct SnapshotSender {
     throttle: Mutex<SnapshotThrottle>,
     /// Bytes of snapshot parts that followers have not acknowledged.
     in_flight: Arc<AtomicUsize>,
+    /// The number of the next list of chunks.
+    next_list: AtomicU64,
 }
 
 impl SnapshotSender {
@@ -55,6 +57,7 @@ impl SnapshotSender {
             repair: Arc::clone(repair),
             throttle: Mutex::default(),
             in_flight: Arc::default(),
+            next_list: AtomicU64::default(),
         })
     }
 
@@ -160,11 +163,18 @@ impl SnapshotSender {
         }
         let Some(slot) = cell.journal.slot() else { return Ok(false) };
         let Some(number) = read.part.checked_sub(1) else {
-            self.send_part(cell, read, &SnapshotPayload::Begins, NextPart::OnArrival, now);
+            self.send_part(
+                cell,
+                read,
+                SnapshotPayload::Begins.to_bytes(),
+                NextPart::OnArrival,
+                now,
+            );
             *budget -= PART_BYTES_MIN as isize;
             return Ok(true);
         };
         let batch_size = self.state.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
+        let list;
         let (found, follows) = {
             let _queue = cell.queue.lock();
             let mut guard = cell.replica.lock();
@@ -177,10 +187,17 @@ impl SnapshotSender {
                         chunks.push((key, index));
                     }
                 })?;
-                outgoing.stage = SnapshotStage::Listed { state: Arc::clone(state), chunks };
+                let id = ChunkListId {
+                    number: self.next_list.fetch_add(1, Ordering::Relaxed),
+                    has: read.has.clone(),
+                };
+                outgoing.stage = SnapshotStage::Listed { id, state: Arc::clone(state), chunks };
             }
             outgoing.refresh_keys(store, slot)?;
-            let SnapshotStage::Listed { state, chunks } = &outgoing.stage else { return Ok(false) };
+            let SnapshotStage::Listed { id, state, chunks } = &outgoing.stage else {
+                return Ok(false);
+            };
+            list = id.clone();
             match chunks.get(number as usize).copied() {
                 Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
                 None => (Err(Arc::clone(state)), NextPart::Nothing),
@@ -201,7 +218,13 @@ impl SnapshotSender {
             *budget -= chunk.data.len().max(PART_BYTES_MIN) as isize;
             return Ok(true);
         }
-        *budget -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
+        let bytes = if self.peers.feature_level() >= FeatureLevel::V4 {
+            list.with_payload(&state)
+        } else {
+            state.to_bytes()
+        };
+        *budget -= bytes.len().max(PART_BYTES_MIN) as isize;
+        self.send_part(cell, read, bytes, follows, now);
         Ok(true)
     }
 
@@ -242,23 +265,19 @@ impl SnapshotSender {
         None
     }
 
-    /// Sends a part and returns its size in bytes.
     fn send_part(
         &self,
         cell: &Arc<QueueCell>,
         read: &SnapshotRead,
-        state: &SnapshotPayload,
+        bytes: Arc<[u8]>,
         follows: NextPart,
         now: Timestamp,
-    ) -> usize {
-        let bytes = state.to_bytes();
-        let n = bytes.len();
+    ) {
         let mut turn = Turn::new(now);
         self.executor.with_replica(cell, &mut turn, |replica, now, fx| {
             replica.send_snapshot_part(read, bytes, follows, now, fx);
         });
         self.state.finish(&mut turn);
-        n
     }
 
     #[cfg(test)]

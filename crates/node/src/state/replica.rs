@@ -126,9 +126,16 @@ impl ReplicaDriver {
     }
 
     /// Returns the log, unless it must not receive this message yet. The leader then resends it.
-    pub(crate) fn replica_for(&mut self, message: &ReplicaMessage) -> Option<&mut Replica> {
-        if self.state.incoming().is_some_and(|it| it.is_early(message)) {
-            return None;
+    /// A part that does not fit the incoming snapshot makes that start over.
+    pub(crate) fn replica_for(
+        &mut self,
+        message: &ReplicaMessage,
+        fx: &mut replication::Effects,
+    ) -> Option<&mut Replica> {
+        match self.state.incoming() {
+            Some(snapshot) if snapshot.is_early(message) => return None,
+            Some(snapshot) if snapshot.conflicts_with(message) => self.log.abandon_snapshot(fx),
+            _ => {}
         }
         self.replica_mut()
     }

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::replication::stored::{LogWrite, SnapshotPayload};
+use leveret_cluster::replication::stored::{ChunkListId, LogWrite, SnapshotPayload};
 use leveret_cluster::replication::{ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart};
 
 use crate::state::journal::{ChunkDestination, ReplicaWrite};
@@ -24,6 +24,8 @@ use crate::state::journal::{ChunkDestination, ReplicaWrite};
 #[derive(Debug, Default)]
 pub(super) struct IncomingSnapshot {
     target: ChunkTarget,
+    /// The number of the leader's list that the parts so far came from.
+    list: Option<u64>,
     /// The queue state from the last part, once it has arrived.
     state: Option<Arc<[u8]>>,
     /// Whether the queue's slot has chunks that no checkpoint covers.
@@ -57,7 +59,9 @@ impl Default for ChunkTarget {
 impl IncomingSnapshot {
     /// Starts a new snapshot. An incremental one keeps the queue's messages.
     pub(super) fn begin(&mut self, is_incremental: bool) {
-        (self.state, self.delayed_ack) = (None, None);
+        self.list = None;
+        self.state = None;
+        self.delayed_ack = None;
         self.target = match is_incremental {
             true => ChunkTarget::AwaitingCheckpoint { checkpoint: None, answer: None },
             false => ChunkTarget::default(),
@@ -85,8 +89,22 @@ impl IncomingSnapshot {
             && matches!(message, ReplicaMessage::Part(part) if part.part > 0)
     }
 
+    /// Returns whether a message is a part of another attempt: its list leaves out other messages
+    /// than this replica has, or numbers the chunks differently than the earlier parts.
+    pub(super) fn conflicts_with(&self, message: &ReplicaMessage) -> bool {
+        let ReplicaMessage::Part(part) = message else { return false };
+        let Some((list, _)) = ChunkListId::split(&part.state) else { return false };
+        let fits = match &self.target {
+            ChunkTarget::NewSlot { .. } => list.has.is_empty(),
+            ChunkTarget::AwaitingCheckpoint { .. } => false,
+            ChunkTarget::SameSlot { has } => list.has == *has,
+        };
+        !fits || self.list.is_some_and(|number| number != list.number)
+    }
+
     /// Handles a part, and returns the write for it if it is a chunk.
     pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
+        self.list = ChunkListId::split(&part.state).map(|(list, _)| list.number);
         match SnapshotPayload::read(&part.state) {
             Ok(SnapshotPayload::Chunk(chunk)) => {
                 let to = match &mut self.target {

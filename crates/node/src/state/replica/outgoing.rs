@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leveret_cluster::ids::{NodeId, Position};
+use leveret_cluster::replication::stored::ChunkListId;
 use leveret_cluster::replication::{NextPart, Replica, RetainedPositions, SnapshotRead};
 use leveret_engine::Queue;
 use leveret_store::{ChunkIndex, ChunkKey, MessageStore, Slot, StoreError};
@@ -24,8 +25,6 @@ pub(crate) struct OutgoingSnapshot {
     node: NodeId,
     at: Position,
     pub(crate) stage: SnapshotStage,
-    /// The follower's messages, which the list of chunks leaves out.
-    has: RetainedPositions,
     in_flight: InFlightBytes,
     /// The number of messages sent in the current batch.
     in_batch: u64,
@@ -65,7 +64,7 @@ pub(crate) enum SnapshotStage {
     /// The checkpoint is written to the store.
     Stored { state: Arc<[u8]> },
     /// The chunks are listed, so parts can be sent.
-    Listed { state: Arc<[u8]>, chunks: Vec<(ChunkKey, ChunkIndex)> },
+    Listed { id: ChunkListId, state: Arc<[u8]>, chunks: Vec<(ChunkKey, ChunkIndex)> },
 }
 
 impl OutgoingSnapshot {
@@ -104,11 +103,9 @@ impl OutgoingSnapshot {
     /// outlasts a restart, which the follower may miss: a new list would omit the chunks deleted
     /// since, and so give unsent chunks the numbers of received parts.
     fn set_retained(&mut self, has: &RetainedPositions) {
-        if self.has == *has {
-            return;
-        }
-        self.has.clone_from(has);
-        if let SnapshotStage::Listed { state, .. } = &self.stage {
+        if let SnapshotStage::Listed { id, state, .. } = &self.stage
+            && id.has != *has
+        {
             self.stage = SnapshotStage::Stored { state: Arc::clone(state) };
         }
     }
@@ -159,7 +156,6 @@ impl OutgoingSnapshots {
                         node,
                         at,
                         stage,
-                        has: has.clone(),
                         in_flight,
                         in_batch: 0,
                         has_stale_keys: false,
@@ -234,11 +230,14 @@ mod tests {
         let at = Position::default();
         let mut snapshots = OutgoingSnapshots::default();
         let mut keeps_list = |part: u32, has: Vec<(u8, u64)>| {
-            snapshots.request(vec![SnapshotRead { node, at, part, has }]);
+            snapshots.request(vec![SnapshotRead { node, at, part, has: has.clone() }]);
             snapshots.begin_outgoing(&Arc::new(AtomicUsize::new(0)));
             let is_listed = snapshots.chunks_for(node).is_some();
-            snapshots.outgoing[0].stage =
-                SnapshotStage::Listed { state: [].into(), chunks: Vec::new() };
+            if !is_listed {
+                let id = ChunkListId { number: 0, has };
+                snapshots.outgoing[0].stage =
+                    SnapshotStage::Listed { id, state: [].into(), chunks: Vec::new() };
+            }
             is_listed
         };
         assert!(!keeps_list(1, vec![(0, 7)]));
