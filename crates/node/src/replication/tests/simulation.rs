@@ -261,6 +261,15 @@ fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
 }
 
 #[test]
+fn repeat_of_a_moved_message_is_drained_although_an_exchange_is_gone() {
+    let case = "1798961001155:Amqp10,Bodies,ChangeMembers,Deduplicates,DeduplicationExchange,\
+                MirroredTwoQueue,MoveLeader,PageOut,QuorumQueue,Refuses,SlowDisk,SmallLimits,\
+                SmallWindow,Unbind,UnreplicatedDeadLetters,Workbench:1,10,11,13,21,23,34,35,36,\
+                37,38,42,52,57,62,65,67,71,94,101,103,104,105,109,112,125,126,127,130,131,133";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -205,7 +205,7 @@ impl Ledger {
 
     /// Returns the messages that a client may publish again: refused ones to a deduplication
     /// exchange, which must then arrive, and confirmed ones to a deduplicating queue, which must
-    /// not.
+    /// not, unless an operator has moved them out of it.
     pub(super) fn repeatable(&self) -> Vec<usize> {
         let is_repeatable = |message: &Message| match (message.sent.target, message.outcome) {
             (Target::Exchange(x), Outcome::Refused) => {

@@ -332,17 +332,25 @@ impl Run {
             followers.choose(&mut world.random).inspect(|to| world.move_leader(id, **to));
         }
         self.pass(100);
-        let numbers = self.scene.ledger.repeatable();
-        if let Some(user) = &mut self.users[seat] {
-            numbers.into_iter().for_each(|number| user.repeat(number, &mut self.scene));
-        }
-        self.wait_for_responses();
+        // A missing exchange closes the channel, which would lose the confirms of the queues.
+        self.repeat_and_wait(seat, |target| matches!(target, Target::Queue(_)));
+        self.repeat_and_wait(seat, |target| matches!(target, Target::Exchange(_)));
         let mut seats = vec![None; self.scene.plan.queues.len()];
         self.wait_until(RECOVERY_MS, |run| {
             (DEAD..seats.len()).for_each(|queue| run.keep_consuming(queue, &mut seats[queue]));
             run.serve_all();
             rest::check_queues_are_empty(&run.scene)
         });
+    }
+
+    /// Publishes the repeatable messages of the chosen targets again, and waits for the answers.
+    fn repeat_and_wait(&mut self, seat: usize, is_chosen: impl Fn(Target) -> bool) {
+        let mut numbers = self.scene.ledger.repeatable();
+        numbers.retain(|number| is_chosen(self.scene.ledger.target(*number)));
+        if let Some(user) = &mut self.users[seat] {
+            numbers.into_iter().for_each(|number| user.repeat(number, &mut self.scene));
+        }
+        self.wait_for_responses();
     }
 
     /// Checks that acked messages stay removed after a power cut, on every replica (D3).
