@@ -47,7 +47,7 @@ pub enum MemoryUse {
     Output,
     /// Small messages that wait for a disk that is behind, or for another node.
     Unstored,
-    /// Large entries of replication logs.
+    /// The ops in replication logs.
     Logs,
 }
 

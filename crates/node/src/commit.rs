@@ -317,7 +317,6 @@ impl GroupCommit {
     /// publishes, and replicas report the write to their log.
     pub(crate) fn synced(&self, sealed: SealedGroup, now: Timestamp) {
         self.state.disk().note_synced(sealed.number);
-        self.state.journal().note_synced();
         let mut turn = Turn::new(now);
         for GroupMember { cell, generation, last, ticket, .. } in sealed.queues {
             // The queue's lock is held wherever this is called.

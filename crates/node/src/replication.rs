@@ -162,11 +162,7 @@ impl ReplicaManager {
     /// them for a replica that is out of sync, whose disk may have stalled.
     fn paces_catch_up(&self, message: &ReplicaMessage) -> bool {
         let ReplicaMessage::Append(append) = message else { return false };
-        let memory = self.state.memory();
-        let are_logs_full = memory.is_exhausted() && memory.exceeds_share(MemoryUse::Logs, 2);
-        // The budget does not count small entries.
-        let unsynced_bytes = self.state.journal().replica_bytes_since_sync();
-        (are_logs_full || unsynced_bytes > memory.limits().total / 2)
+        self.state.memory().exceeds_share(MemoryUse::Logs, 2)
             && self
                 .peers
                 .metadata()

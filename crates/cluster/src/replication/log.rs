@@ -157,6 +157,14 @@ impl OpLog {
         self.bytes
     }
 
+    /// Returns the size of the retained ops alone, in bytes, which is at most their size on disk.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn op_bytes(&self) -> usize {
+        self.bytes - self.entries.len() * ENTRY_BYTES
+    }
+
     /// Returns the epoch of a retained entry or of the base.
     #[must_use]
     pub fn epoch_at(&self, index: OpIndex) -> Option<Epoch> {

@@ -200,7 +200,7 @@ impl QueueMemory {
             if let Some(driver) = cell.replica.lock().as_mut() {
                 driver.drop_retained_entries();
                 if !is_available {
-                    pinned += driver.replica().map_or(0, |replica| replica.log().byte_len());
+                    pinned += driver.replica().map_or(0, |replica| replica.log().op_bytes());
                 }
             }
         }

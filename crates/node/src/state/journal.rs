@@ -117,8 +117,6 @@ pub(crate) struct Journal {
     sweep: AtomicBool,
     /// The total size of the open and full groups. Written under the lock, and read without it.
     waiting_bytes: AtomicUsize,
-    /// The size of the replicas' writes since a group was last fsynced.
-    replica_bytes_since_sync: AtomicUsize,
     backlog_max: BacklogMax,
 }
 

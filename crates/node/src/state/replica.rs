@@ -9,10 +9,10 @@ mod applier;
 mod departures;
 mod handover;
 mod holdings;
-mod in_flight;
 mod incoming;
 mod leadership;
 mod lifecycle;
+mod log_memory;
 mod manual_sync;
 mod outgoing;
 
@@ -39,10 +39,10 @@ use parking_lot::{Mutex, MutexGuard};
 use self::applier::EntryApplier;
 use self::departures::Departures;
 use self::handover::Handover;
-use self::in_flight::EntriesInFlight;
 use self::incoming::{IncomingSnapshot, changes_entries};
 use self::leadership::Leadership;
 use self::lifecycle::{ReplicaState, Transition};
+use self::log_memory::LogMemory;
 use self::outgoing::OutgoingSnapshots;
 use super::ids::{producer_channel, producer_of};
 use super::journal::{ReplicaWrite, is_ack, op_size};
@@ -62,7 +62,7 @@ pub(crate) struct ReplicaDriver {
     log: Replica,
     state: ReplicaState,
     applier: EntryApplier,
-    in_flight: EntriesInFlight,
+    log_memory: LogMemory,
     handover: Handover,
     departures: Departures,
     /// Set when delivery or visibility changes, so that parked `basic.get` calls are retried.
@@ -89,7 +89,7 @@ impl ReplicaDriver {
             log,
             state: ReplicaState::Recovered { applied },
             applier: EntryApplier::default(),
-            in_flight: EntriesInFlight::default(),
+            log_memory: LogMemory::default(),
             handover: Handover::default(),
             departures: Departures::default(),
             delivery_changed: false,
@@ -231,9 +231,9 @@ impl ReplicaDriver {
         CheckpointHead { life, base, sessions }
     }
 
-    /// Counts the large entries that these writes append.
+    /// Counts the log in the budget, after these writes.
     pub(crate) fn charge_entries(&mut self, writes: &[Write], memory: &Arc<MemoryBudget>) {
-        writes.iter().for_each(|write| self.in_flight.note_write(write, memory));
+        self.log_memory.note_writes(writes, self.log.log(), memory);
     }
 
     /// Converts the log's writes and the received snapshot parts to journal writes. `stored` says
@@ -352,15 +352,14 @@ impl ReplicaDriver {
     /// Compacts the in-memory log up to op `upto`, which an fsynced checkpoint covers. Entries that
     /// an outgoing snapshot needs are retained up to `bytes_max`.
     pub(crate) fn compact(&mut self, upto: OpIndex, bytes_max: usize) {
-        let base = self.log.compact(upto, bytes_max);
-        self.in_flight.release(base);
-        self.in_flight.note_compaction(upto);
+        self.log.compact(upto, bytes_max);
+        self.log_memory.note_compaction(upto, self.log.log());
     }
 
-    /// Drops the large entries that the last compaction kept for a snapshot. If that is still being
+    /// Drops the entries that the last compaction kept for a snapshot. If that is still being
     /// sent, its follower then needs a further, incremental one.
     pub(crate) fn drop_retained_entries(&mut self) {
-        if let Some(upto) = self.in_flight.last_compaction() {
+        if let Some(upto) = self.log_memory.last_compaction() {
             self.compact(upto, 0);
         }
     }
@@ -644,7 +643,7 @@ impl ReplicaDriver {
             queue,
             applied,
             leadership.start(),
-            self.in_flight.memory(),
+            self.log_memory.memory(),
         );
         if self.applier.has_failed() {
             return;
@@ -683,7 +682,13 @@ impl ReplicaDriver {
         let commit = self.log.commit();
         match &mut self.state {
             ReplicaState::Following { applied } | ReplicaState::Receiving { applied, .. } => {
-                self.applier.apply(self.log.log(), queue, applied, commit, self.in_flight.memory());
+                self.applier.apply(
+                    self.log.log(),
+                    queue,
+                    applied,
+                    commit,
+                    self.log_memory.memory(),
+                );
                 queue.mark_visible(commit, now, fx);
             }
             ReplicaState::Leading { .. } => {}

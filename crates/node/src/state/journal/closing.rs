@@ -87,17 +87,6 @@ impl Journal {
         wake(waker);
     }
 
-    /// Records that a group is fsynced.
-    pub(crate) fn note_synced(&self) {
-        self.replica_bytes_since_sync.store(0, Ordering::Relaxed);
-    }
-
-    /// Returns the size of the replicas' writes since then. Unlike the write backlog, it also grows
-    /// while the second writer continues beside a stalled fsync.
-    pub(crate) fn replica_bytes_since_sync(&self) -> usize {
-        self.replica_bytes_since_sync.load(Ordering::Relaxed)
-    }
-
     /// Records whether the previous group is being synced.
     pub(crate) fn set_syncing(&self, syncing: bool) {
         let waker = {

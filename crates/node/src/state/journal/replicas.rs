@@ -108,7 +108,6 @@ impl Journal {
             }
             open.bytes += bytes;
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.replica_bytes_since_sync.fetch_add(bytes, Ordering::Relaxed);
             (open.number, open.waker_if_due())
         };
         wake(waker);

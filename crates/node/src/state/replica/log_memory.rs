@@ -1,0 +1,72 @@
+//! Counts the ops in a replica's log in the memory budget, until a checkpoint replaces them.
+//!
+//! Replication and checkpoints need no reservation, so nothing waits for itself. An idle log keeps
+//! the window of commit records, for which a member's budget has room.
+
+use std::sync::Arc;
+
+use leveret_cluster::replication::{OpLog, Write, WriteKind};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
+
+/// The charge of one log. It allocates only while the log has ops.
+#[derive(Debug, Default)]
+pub(super) struct LogMemory(Option<Box<Counted>>);
+
+#[derive(Debug)]
+struct Counted {
+    memory: Arc<MemoryBudget>,
+    charge: Charge,
+    /// The op up to which this log was last asked to compact.
+    last_compaction: Option<OpIndex>,
+}
+
+impl LogMemory {
+    /// Follows the writes of the log.
+    pub(super) fn note_writes(
+        &mut self,
+        writes: &[Write],
+        log: &OpLog,
+        memory: &Arc<MemoryBudget>,
+    ) {
+        if writes.iter().any(|write| !matches!(write.what, WriteKind::Append { .. })) {
+            // The last compaction may name entries that have been replaced.
+            self.set_last_compaction(None);
+        }
+        if self.0.is_none() && log.op_bytes() > 0 {
+            let charge = memory.charge(MemoryUse::Logs, 0);
+            let memory = Arc::clone(memory);
+            self.0 = Some(Box::new(Counted { memory, charge, last_compaction: None }));
+        }
+        self.resize(log);
+    }
+
+    /// Follows a request to compact the log up to op `upto`.
+    pub(super) fn note_compaction(&mut self, upto: OpIndex, log: &OpLog) {
+        self.set_last_compaction(Some(upto));
+        self.resize(log);
+    }
+
+    /// Returns the budget, if any op counts in it.
+    pub(super) fn memory(&self) -> Option<&Arc<MemoryBudget>> {
+        self.0.as_ref().map(|counted| &counted.memory)
+    }
+
+    pub(super) fn last_compaction(&self) -> Option<OpIndex> {
+        self.0.as_ref()?.last_compaction
+    }
+
+    fn set_last_compaction(&mut self, upto: Option<OpIndex>) {
+        if let Some(counted) = &mut self.0 {
+            counted.last_compaction = upto;
+        }
+    }
+
+    fn resize(&mut self, log: &OpLog) {
+        if log.op_bytes() == 0 {
+            self.0 = None;
+        } else if let Some(counted) = &mut self.0 {
+            counted.charge.resize(log.op_bytes());
+        }
+    }
+}
