@@ -1,6 +1,6 @@
 //! Tests that delayed and recent-history exchanges do not depend on one node.
 
-use leveret_engine::Value;
+use leveret_engine::{BrokerError, Value};
 
 use super::mirroring::{fail_over, find, restart_all, wait_for_replicas, wait_until_gone};
 use super::*;
@@ -139,6 +139,67 @@ fn non_durable_exchange_ends_with_its_queue() {
             assert_converged(&world, "at the end");
         }
     }
+}
+
+/// Returns a world in which the next lease renewal of machine 0 converts a bound delayed exchange.
+fn before_conversion() -> World {
+    let mut world = ready(World::at_v0(3, 9));
+    set_up(&mut world, delayed(false));
+    world.run_for(2_000);
+    world.raise_feature_level();
+    world.commit_at_once();
+    assert!(world.committed_topology().exchange("/", "later").is_none());
+    world
+}
+
+/// Like [`before_conversion`], with the conversion proposed but not committed.
+fn during_conversion() -> World {
+    let world = before_conversion();
+    let now = world.time();
+    world.node(0).unwrap().set_lease(now.plus(1_000), now);
+    world
+}
+
+/// Proposes a command on machine `on`, and applies all proposals before any time passes.
+fn apply_at_once(world: &mut World, on: usize, command: Command) {
+    let _ = world.node(on).unwrap().propose(command, world.time(), Box::new(|_| {}));
+    world.commit_at_once();
+    world.pump();
+}
+
+fn assert_stays_deleted(world: &mut World) {
+    assert!(world.committed_topology().exchange("/", "later").is_none(), "it came back");
+    wait_until_gone(world, BACKING);
+    assert!(world.node(0).unwrap().state().topology().read().exchange("/", "later").is_none());
+    assert_converged(world, "after the deletion");
+}
+
+#[test]
+fn exchange_that_is_deleted_during_its_conversion_stays_deleted() {
+    for on in 0..2 {
+        let mut world = during_conversion();
+        apply_at_once(&mut world, on, delete_exchange("later"));
+        assert_stays_deleted(&mut world);
+    }
+}
+
+#[test]
+fn conversion_of_an_exchange_that_was_deleted_since_the_scan_is_not_proposed() {
+    let mut world = before_conversion();
+    let queue = Some(find(&world, 0, BACKING).unwrap());
+    apply_at_once(&mut world, 0, delete_exchange("later"));
+    let command = Box::new(Command::DeclareExchange(delayed(false)));
+    apply_at_once(&mut world, 0, Command::Mirrored { queue, command });
+    assert_stays_deleted(&mut world);
+}
+
+#[test]
+fn bound_exchange_is_in_use_during_its_conversion() {
+    let world = during_conversion();
+    let delete =
+        Command::DeleteExchange { vhost: "/".into(), name: "later".into(), if_unused: true };
+    let outcome = world.node(0).unwrap().propose(delete, world.time(), Box::new(|_| {}));
+    assert!(matches!(outcome, Some(Err(BrokerError::InUse(_)))));
 }
 
 #[test]

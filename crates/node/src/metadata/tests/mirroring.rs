@@ -456,6 +456,28 @@ fn queue_that_is_deleted_during_its_conversion_stays_deleted() {
 }
 
 #[test]
+fn queue_whose_deletion_overtakes_its_conversion_is_deleted_again() {
+    let mut world = ready(World::new(3, 21));
+    let queue = declare_transient(&mut world, 0, "q");
+    apply(&mut world, 0, Command::Bind(binding("amq.direct", "q", "k")));
+    world.commit_at_once();
+    let n_entries = world.n_entries();
+    let command = Box::new(Command::DeclareQueue(transient_queue("q")));
+    let node = world.node(0).unwrap();
+    for command in [Command::Mirrored { queue: Some(queue), command }, delete_queue("q")] {
+        assert!(node.propose(command, world.time(), Box::new(|_| {})).is_none());
+    }
+    world.swap_proposals(0);
+    world.commit_at_once();
+    assert!(world.n_entries() > n_entries + 2, "a second deletion follows");
+    world.pump();
+    wait_until_gone(&mut world, "q");
+    assert!(world.metadata().queue(queue).is_none());
+    declare_transient(&mut world, 0, "q");
+    assert!((0..3).all(|on| route(&world, on, "amq.direct", "k").is_empty()));
+}
+
+#[test]
 fn conversion_does_not_replace_the_successor_of_a_deleted_queue() {
     let mut world = ready(World::new(3, 15));
     let old = declare_transient(&mut world, 0, "q");

@@ -143,9 +143,17 @@ impl World {
         }
     }
 
+    /// Swaps the two proposals that a machine has made since it was last pumped.
+    pub(crate) fn swap_proposals(&self, of: usize) {
+        let process = self.machines[of].process.as_ref().unwrap();
+        let mut proposals = process.consensus.proposals.lock();
+        assert_eq!(proposals.len(), 2);
+        proposals.reverse();
+    }
+
     /// Commits the proposals of all machines and applies them everywhere, without any delay.
     /// Returns whether there were any.
-    pub(super) fn commit_at_once(&mut self) -> bool {
+    pub(crate) fn commit_at_once(&mut self) -> bool {
         let n_entries = self.log.entries.len();
         loop {
             for of in 0..self.len() {
