@@ -3,6 +3,7 @@
 //! A queue that needs mirrors when it is declared goes through Raft at once. An existing one is
 //! *converted*: its node proposes [`Command::Mirrored`] with the queue's id, and the queue stays in
 //! use meanwhile. Its deletion then goes through Raft too, or the conversion would bring it back.
+//! The same holds for a non-durable delayed exchange, which is converted with its backing queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -109,10 +110,7 @@ impl Mirroring {
     /// Notes a command that is about to be proposed, if it converts a queue. Returns `false` if
     /// that queue has been deleted since the scan.
     pub(super) fn admit(&self, command: &Command) -> bool {
-        let (Some(Some(id)), Command::DeclareQueue(_)) = (command.mirrored(), command.inner())
-        else {
-            return true;
-        };
+        let Some(id) = command.mirrored().flatten() else { return true };
         let topology = self.state.topology().read();
         let exists = topology.queue_by_id(id).is_some();
         if exists {
@@ -121,17 +119,35 @@ impl Mirroring {
         exists
     }
 
-    /// Returns whether a command deletes a queue that is being converted, and so needs Raft.
+    /// Returns whether a command deletes something that may be in conversion, and so needs Raft.
     pub(super) fn deletes_converting(&self, command: &Command, topology: &Topology) -> bool {
-        let Command::DeleteQueue { vhost, name, id } = command.inner() else { return false };
-        topology.queue(vhost, name).is_some_and(|queue| {
-            id.is_none_or(|id| id == queue.id) && self.converting.lock().contains(&queue.id)
-        })
+        match command.inner() {
+            Command::DeleteQueue { vhost, name, id } => {
+                let Some(queue) = topology.queue(vhost, name) else { return false };
+                id.is_none_or(|id| id == queue.id) && self.converting.lock().contains(&queue.id)
+            }
+            // Every transient delayed exchange is converted, possibly by another node.
+            Command::DeleteExchange { vhost, name, if_unused } => {
+                let Some(exchange) = topology.exchange(vhost, name) else { return false };
+                // Raft would ignore the transient bindings, so the refusal has to be local.
+                let is_refused = *if_unused
+                    && topology
+                        .vhost(vhost)
+                        .is_some_and(|it| it.bindings_from(name).next().is_some());
+                exchange.kind.delays()
+                    && !is_refused
+                    && !topology.is_committed_exchange(exchange)
+                    && self.peers.is_cluster_at(FeatureLevel::V1)
+            }
+            _ => false,
+        }
     }
 
     /// Deletes a queue again that was removed before its conversion was applied: it has lost its
     /// name to another node, or its deletion has overtaken the conversion on the way to Raft.
     /// `change` is an effect of the committed `command`.
+    ///
+    /// A delayed exchange stays: it is deleted by name, which could undo a client's new declare.
     pub(super) fn delete_if_revived(&self, command: &Command, change: &Change, now: Timestamp) {
         let (Change::QueueAdded(queue), Some(me)) = (change, self.peers.membership()) else {
             return;
