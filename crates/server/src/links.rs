@@ -5,7 +5,6 @@ mod host;
 mod planner;
 mod restored;
 mod runtime;
-mod scratch;
 mod session;
 mod sockets;
 

@@ -1,6 +1,5 @@
 //! [`Host`] for the links of this node: connections to the local broker, and their permissions.
 
-use super::scratch;
 use super::session::LinkSession;
 use super::sockets::{LinkSockets, Tenancy};
 use crate::admin::process_view::ProcessView;
@@ -8,6 +7,7 @@ use crate::clock::Clock;
 use crate::info::{Protocol, ServerInfo};
 use crate::net::link_peer::PEER_PREFIX;
 use crate::net::listener::accept::ConnectionSlots;
+use crate::net::spool::SpoolFile;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
@@ -285,9 +285,9 @@ impl Services for LinkHost {
 
     fn scratch_file(&self) -> io::Result<Box<dyn ScratchFile>> {
         let directory = self.broker.node.resources().spool_directory();
-        scratch::create(
-            directory.ok_or_else(|| io::Error::other("the node has no data directory"))?,
-        )
+        let directory =
+            directory.ok_or_else(|| io::Error::other("the node has no data directory"))?;
+        Ok(Box::new(SpoolFile::create(directory)?))
     }
 
     fn stores_progress(&self) -> bool {

@@ -7,12 +7,13 @@
 use std::fs::File;
 use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::Timestamp;
 use leveret_frontend::Output;
 use leveret_frontend::memory::MemoryBudget;
+use leveret_links::ScratchFile;
 
 use crate::monitor::resources;
 use crate::scratch;
@@ -123,7 +124,7 @@ impl Spool {
         };
         // The file of a client that never catches up would otherwise grow without end.
         if spool.len > 2 * unread {
-            *spool = spool.copy_end(unread, directory)?;
+            *spool = spool.copy_end(unread)?;
         }
         spool.file.seek(SeekFrom::Start(spool.len))?;
         while out.len_in_memory() > 0 {
@@ -156,39 +157,22 @@ fn check_room(directory: &Path, bytes: u64) -> io::Result<()> {
 pub(crate) struct SpoolFile {
     file: File,
     len: u64,
+    directory: PathBuf,
 }
 
 impl SpoolFile {
     /// Writes `bytes` to a new file in `directory`.
     pub(crate) fn of(bytes: &[u8], directory: &Path) -> io::Result<Self> {
         let mut spool = Self::create(directory)?;
-        spool.grow_to(bytes.len() as u64, directory)?;
+        spool.grow_to(bytes.len())?;
         spool.write_at(0, bytes)?;
         Ok(spool)
-    }
-
-    /// Counts at least `len` bytes, if the disk of its `directory` has room for them.
-    pub(crate) fn grow_to(&mut self, len: u64, directory: &Path) -> io::Result<()> {
-        if len > self.len {
-            check_room(directory, len - self.len)?;
-            self.note_written(len - self.len);
-        }
-        Ok(())
-    }
-
-    pub(crate) fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        assert!(offset + bytes.len() as u64 <= self.len, "the file grows before it is written");
-        self.file.write_all_at(bytes, offset)
-    }
-
-    pub(crate) fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(bytes, offset)
     }
 
     /// Reads `len` bytes from `offset` on.
     pub(crate) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        self.read_at(offset, &mut bytes)?;
+        self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
 
@@ -198,12 +182,12 @@ impl SpoolFile {
         }
         let file = scratch::create(directory)?;
         N_FILES.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { file, len: 0 })
+        Ok(Self { file, len: 0, directory: directory.to_owned() })
     }
 
     /// Returns a new file with the last `n` bytes.
-    fn copy_end(&mut self, n: u64, directory: &Path) -> io::Result<Self> {
-        let mut copy = Self::create(directory)?;
+    fn copy_end(&mut self, n: u64) -> io::Result<Self> {
+        let mut copy = Self::create(&self.directory)?;
         self.file.seek(SeekFrom::Start(self.len - n))?;
         let n_copied = io::copy(&mut self.file, &mut copy.file)?;
         assert_eq!(n_copied, n, "the file has another length than was written");
@@ -214,6 +198,31 @@ impl SpoolFile {
     fn note_written(&mut self, n: u64) {
         self.len += n;
         N_BYTES.fetch_add(n, Ordering::Relaxed);
+    }
+}
+
+/// Links have threads of their own, so their waits for a slow disk delay no client.
+impl ScratchFile for SpoolFile {
+    fn another(&self) -> io::Result<Box<dyn ScratchFile>> {
+        Ok(Box::new(Self::create(&self.directory)?))
+    }
+
+    fn grow_to(&mut self, bytes: usize) -> io::Result<()> {
+        let missing = (bytes as u64).saturating_sub(self.len);
+        if missing > 0 {
+            check_room(&self.directory, missing)?;
+            self.note_written(missing);
+        }
+        Ok(())
+    }
+
+    fn write_at(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        assert!((offset + bytes.len()) as u64 <= self.len, "the file grows before it is written");
+        self.file.write_all_at(bytes, offset as u64)
+    }
+
+    fn read_at(&self, offset: usize, bytes: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(bytes, offset as u64)
     }
 }
 
