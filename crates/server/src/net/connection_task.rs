@@ -655,12 +655,15 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Moves the unwritten output to a file if others need its memory.
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
-        let is_waiting = self.session.has_proxied_deliveries();
-        if self.spool.is_none() && !is_waiting && !Spool::is_needed(self.session.output()) {
+        let is_needed = Spool::is_needed(self.session.output());
+        let is_waiting = !is_needed && self.session.has_proxied_deliveries();
+        if self.spool.is_none() && !is_needed && !is_waiting {
             return;
         }
-        let proxied = Proxied { is_waiting, is_crowded: self.session.is_node_crowded() };
         let spool = self.spool.get_or_insert_default();
+        let may_be_late = spool.deadline().is_some_and(|at| at <= now);
+        let is_crowded = may_be_late && self.session.is_node_crowded();
+        let proxied = Proxied { is_waiting, is_crowded };
         if spool.is_due(self.session.output(), self.node.memory(), proxied, now)
             && let Some(directory) = self.node.resources().spool_directory()
         {

@@ -49,9 +49,10 @@ static N_BYTES: AtomicU64 = AtomicU64::new(0);
 /// The state of the deliveries that other nodes have sent to this one.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Proxied {
-    /// Whether some of them wait behind the connection's output.
+    /// Whether some of them wait behind the output. It is ignored if [`Spool::is_needed`].
     pub(super) is_waiting: bool,
-    /// Whether so many are unread that they may hold up other connections.
+    /// Whether so many are unread that they may hold up other connections. It is ignored before
+    /// [`Spool::deadline`].
     pub(super) is_crowded: bool,
 }
 
