@@ -23,12 +23,7 @@ impl GroupLetterRouter<'_> {
         let now = turn.now;
         let mut letter = Letter::new(dead.source, Seq(*ticket), RetryPolicy::UntilAccepted);
         letter.is_of_group = true;
-        let Some(copy) = dead.republish_in(self.state.peers().queue_format(), now).next() else {
-            unreachable!("a group's letter has one message");
-        };
-        let mut block = Block::new();
-        copy.push_to(&mut block);
-        let body_bytes = block.record(0).body().len();
+        let body_bytes = dead.block.record(dead.first).body().len();
         // A node that is not current may be missing a binding.
         if !self.state.is_current(now)
             || self.state.letter_throttle().is_on()
@@ -36,6 +31,11 @@ impl GroupLetterRouter<'_> {
         {
             return self.answer(letter, GroupLetterAnswer::Postponed, turn);
         }
+        let Some(copy) = dead.republish_in(self.state.peers().queue_format(), now).next() else {
+            unreachable!("a group's letter has one message");
+        };
+        let mut block = Block::new();
+        copy.push_to(&mut block);
         let keys = copy.routing_keys();
         let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
         let message = InternalMessage::new(copy.exchange(), &keys, &block, source);
