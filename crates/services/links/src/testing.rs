@@ -1,6 +1,7 @@
 //! A host whose connections end at scripted brokers, for unit tests with paused time.
 
 mod broker;
+mod services;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 pub(crate) use broker::{Script, serve};
+pub(crate) use services::LimitedHost;
 
 use crate::amqp::{DATA_CHANNEL, Request};
 use crate::{Ending, Host, Identity, Link, LinkContext, LinkError, StopSignal, Transport};

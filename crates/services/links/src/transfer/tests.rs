@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, basic, channel, connection};
 use leveret_codec::{PropertiesWriter, put_body, put_content_header, put_deliver, put_return};
+use leveret_frontend::memory::MemoryUse;
 use leveret_model::view::{LinkKind, LinkState};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -12,7 +13,8 @@ use super::publisher::{RETRY_DELAY_MAX, RETRY_DELAY_MIN, SINGLE_STEPS};
 use super::*;
 use crate::amqp::DATA_CHANNEL;
 use crate::endpoint::Endpoint;
-use crate::testing::{Harness, Peer, Script, Seen};
+use crate::testing::{Harness, LimitedHost, Peer, Script, Seen};
+use crate::{Host, Services as _};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NO_PROPERTIES: &[u8] = &[0, 0];
@@ -28,12 +30,25 @@ struct Rig {
 impl Rig {
     /// Starts a transfer whose hook skips the routing key `skip`.
     async fn start_with(transfer: Transfer, destination: Script) -> Self {
+        Self::start_on(None, transfer, destination).await
+    }
+
+    /// Likewise. A `host` replaces that of the harness for all but the connections.
+    async fn start_on(
+        host: Option<Arc<dyn Host>>,
+        transfer: Transfer,
+        destination: Script,
+    ) -> Self {
         let mut harness = Harness::new(LinkKind::DynamicShovel);
+        let dialer = Arc::clone(&harness.cx.host);
+        if let Some(host) = host {
+            Arc::get_mut(&mut harness.cx).unwrap().host = host;
+        }
         let cx = Arc::clone(&harness.cx);
         let task = tokio::spawn(async move {
             let local = Endpoint::parse("amqp://")?.into();
-            let source = Connection::open(&*cx.host, &local, "source", "test").await?;
-            let destination = Connection::open(&*cx.host, &local, "destination", "test").await?;
+            let source = Connection::open(&*dialer, &local, "source", "test").await?;
+            let destination = Connection::open(&*dialer, &local, "destination", "test").await?;
             let mut hook = |delivery: &Delivery<'_>, _: &mut Outgoing| {
                 Ok(if delivery.routing_key == b"skip" {
                     MessageAction::Skip
@@ -521,6 +536,40 @@ async fn upper_limit_completes_once_the_queue_is_empty() {
     rig.source.set_n_messages(0);
     assert_eq!(rig.task.await.unwrap(), Ok(Ending::Completed));
     assert!(rig.source.quiet().await.contains(&upto(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn upper_limit_does_not_complete_on_an_empty_queue_whose_message_was_shed() {
+    let host = LimitedHost::default();
+    host.fill_disk();
+    let windows = host.windows();
+    let transfer = Transfer { limit: Some(Limit::AtMost(5)), ..Transfer::default() };
+    let mut rig = Rig::start_on(Some(Arc::new(host)), transfer, Script::default()).await;
+    let probe = || Seen::Request(Request::CheckQueue { name: String::new() });
+    rig.source.set_n_messages(1);
+    rig.source.until_consume().await;
+    assert_eq!(rig.source.next().await, probe());
+
+    // The next probe is still unanswered when the link stops reading.
+    rig.source.change(|script| script.is_reading = false);
+    sleep(SECOND).await;
+    let other_links = windows.charge(MemoryUse::Messages, 1 << 30);
+    sleep(SECOND).await;
+    rig.assert_blocked("other links hold the memory");
+    rig.deliver([1]);
+    rig.source.set_n_messages(0);
+    rig.source.change(|script| script.is_reading = true);
+    sleep(20 * SECOND).await;
+    assert_eq!(rig.source.quiet().await, [probe()]);
+    assert!(!rig.task.is_finished());
+
+    drop(other_links);
+    assert_eq!(rig.source.next().await, Seen::Requeue { tag: 1 });
+    rig.deliver([1]);
+    assert_eq!(rig.arrived().await, [1]);
+    rig.destination.confirm(1, false);
+    assert_eq!(rig.task.await.unwrap(), Ok(Ending::Completed));
+    assert!(rig.source.quiet().await.contains(&upto(2)));
 }
 
 #[tokio::test(start_paused = true)]
