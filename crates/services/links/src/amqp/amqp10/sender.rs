@@ -154,3 +154,6 @@ fn overlap(frame: &Range<usize>, part: Range<usize>) -> Range<usize> {
     let within = |offset: usize| offset.clamp(part.start, part.end) - part.start;
     within(frame.start)..within(frame.end)
 }
+
+#[cfg(test)]
+mod tests;
