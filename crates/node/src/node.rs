@@ -633,6 +633,7 @@ impl Node {
             }
             self.dispatcher.finish(turn);
         }
+        self.origin.requests().resume_after_publishes(now);
     }
 
     /// Handles an authenticated peer's frames in order, except those for Raft and the transport.

@@ -213,6 +213,16 @@ impl Producer {
         self.n_sent < self.sent.len()
     }
 
+    /// Returns whether a publish below `number` has yet to be sent to the leader.
+    pub(super) fn has_unsent_before(&self, number: u64) -> bool {
+        self.sent.get(self.n_sent).is_some_and(|unsent| unsent.first < number)
+    }
+
+    /// Returns whether a publish below `number` is unconfirmed.
+    pub(super) fn has_unconfirmed_before(&self, number: u64) -> bool {
+        self.sent.front().is_some_and(|oldest| oldest.first < number)
+    }
+
     /// Marks all unconfirmed publishes for resending, after a failover or a lost frame.
     pub(super) fn rewind(&mut self) {
         if self.handle.as_ref().is_some_and(|handle| handle.presence.has_left()) {

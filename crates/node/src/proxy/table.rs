@@ -105,6 +105,8 @@ pub(super) struct ProxyState {
     pub(super) waiting: VecDeque<ConnectionId>,
     /// The connection whose publishes a thread is passing to the local queue.
     pub(super) sending: Option<ConnectionId>,
+    /// Whether a request has begun to wait for publishes since the last attempt to send some.
+    pub(super) has_waiting_request: bool,
     /// When work began to wait for [`Service::Full`].
     degraded_since: Option<Timestamp>,
     /// When work began to wait for a reachable leader.
@@ -127,6 +129,14 @@ pub(super) struct ProxyState {
 }
 
 impl ProxyState {
+    /// Returns whether a request would overtake a publish of `connection` below `number`.
+    pub(super) fn has_waiting_before(&self, connection: ConnectionId, number: u64) -> bool {
+        self.producers.get(&connection).is_some_and(|producer| {
+            producer.has_unsent_before(number)
+                || self.sending == Some(connection) && producer.has_unconfirmed_before(number)
+        })
+    }
+
     /// Records an unacked message that a client fetched with `basic.get`.
     pub(super) fn note_fetched(&mut self, position: Seq) {
         self.earlier.insert(position.0..position.0 + 1);

@@ -48,7 +48,7 @@ pub(crate) enum Retry {
     /// A `basic.cancel` of a proxied consumer whose last deliveries have arrived.
     Cancel(Arc<ProxyConsumer>),
     /// A `queue.declare` whose queue was deleted before the response, or lost its name to a queue
-    /// of another node.
+    /// of another node. Or one that has waited for earlier publishes.
     Declare { channel: ChannelKey, declare: Arc<QueueDeclare> },
 }
 

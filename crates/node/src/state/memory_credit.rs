@@ -40,7 +40,7 @@ pub(crate) struct UnsentBlock<'a> {
     /// Its producer drops it when it is confirmed.
     pub(crate) block: &'a Arc<Block>,
     pub(crate) bytes: usize,
-    /// Whether it takes credit without waiting: in its turn, or before a request of its client.
+    /// Whether it takes credit without waiting: in its turn, or as a stream publisher closes.
     pub(crate) is_urgent: bool,
 }
 

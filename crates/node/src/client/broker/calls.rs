@@ -29,11 +29,6 @@ impl NodeBroker<'_, '_> {
             self.flush();
         }
         let ClientServices { state, origin, proxies, .. } = self.services;
-        if !self.handle.unconfirmed.is_empty()
-            && let Some(queue) = self.observed_queue(&call)
-        {
-            origin.publishes().send_at_once(queue, self.handle.id, self.turn);
-        }
         match call {
             Call::Open { vhost, user } => return Some(Answer::Opened(self.open(&vhost, &user))),
             Call::OpenChannel { user } => {
@@ -44,7 +39,7 @@ impl NodeBroker<'_, '_> {
                 let commands = &self.services.commands;
                 return commands.propose_durable(self.handle, channel, *command, self.turn.now);
             }
-            Call::DeclareQueue(declare) => return self.declare(channel, declare),
+            Call::DeclareQueue(declare) => return self.declare_in_order(channel, declare),
             Call::DeleteQueue { queue, if_unused, if_empty } => {
                 if let Err(error) = self.check_removal() {
                     return Some(Answer::Deleted(Err(error)));
@@ -56,6 +51,9 @@ impl NodeBroker<'_, '_> {
                 return self.cancel(queue, consumer, hand_over).map(Answer::Cancelled);
             }
             Call::Get { queue, no_ack } => {
+                if self.is_behind_publishes(queue) {
+                    return self.ask_leader(queue, RequestKind::Get { channel, no_ack });
+                }
                 let Some(cell) = state.queues().get(queue) else {
                     return Some(Answer::Got(Ok(None)));
                 };
@@ -104,19 +102,14 @@ impl NodeBroker<'_, '_> {
         Some(Answer::Noted)
     }
 
-    /// Returns the queue whose messages a call takes or counts.
-    fn observed_queue(&self, call: &Call) -> Option<QueueId> {
-        match call {
-            Call::Get { queue, .. } | Call::Purge { queue } | Call::Counts { queue } => {
-                Some(*queue)
-            }
-            Call::DeleteQueue { queue, .. } => Some(queue.id),
-            Call::DeclareQueue(declare) => {
-                let topology = self.services.state.topology().read();
-                topology.queue(&declare.vhost, &declare.name).map(|queue| queue.id)
-            }
-            _ => None,
-        }
+    /// Returns whether publishes of this connection have yet to enter a queue that this node leads.
+    /// A call that takes or counts its messages then waits as an open request.
+    fn is_behind_publishes(&self, queue: QueueId) -> bool {
+        let ClientServices { peers, origin, .. } = self.services;
+        !self.handle.unconfirmed.is_empty()
+            && origin.publishes().has_waiting(queue, self.handle.id)
+            && peers.leads(queue)
+            && peers.has_majority(queue)
     }
 
     fn check_removal(&self) -> Result<(), BrokerError> {
@@ -149,7 +142,7 @@ impl NodeBroker<'_, '_> {
     }
 
     fn purge(&mut self, channel: ChannelKey, queue: QueueId) -> Option<Answer> {
-        if !self.has_taken_over(queue, Removal::Purge) {
+        if !self.can_remove_now(queue, Removal::Purge) {
             return match self.services.origin.requests().no_leader_error(queue) {
                 Some(error) => Some(Answer::Purged(Err(error))),
                 None => self.ask_leader(queue, RequestKind::Purge { channel }),
@@ -219,8 +212,10 @@ impl NodeBroker<'_, '_> {
     }
 
     /// Returns whether a queue acts as the leader on this node, and is ready for `removal`.
-    fn has_taken_over(&self, queue: QueueId, removal: Removal) -> bool {
-        self.services.peers.leads(queue) && !self.services.state.is_taking_over(queue, removal)
+    fn can_remove_now(&self, queue: QueueId, removal: Removal) -> bool {
+        self.services.peers.leads(queue)
+            && !self.services.state.is_taking_over(queue, removal)
+            && !self.is_behind_publishes(queue)
     }
 
     /// Proposes `command` and responds with its outcome, now or later.
@@ -233,6 +228,20 @@ impl NodeBroker<'_, '_> {
             self.turn.now,
             reply,
         )
+    }
+
+    /// Like [`Self::declare`], after this connection's earlier publishes to the queue.
+    fn declare_in_order(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
+        let topology = self.services.state.topology().read();
+        let existing = topology.queue(&declare.vhost, &declare.name).map(|queue| queue.id);
+        drop(topology);
+        if let Some(queue) = existing
+            && self.is_behind_publishes(queue)
+        {
+            let declare = Arc::new(declare);
+            return self.ask_leader(queue, RequestKind::DeclareLater { channel, declare });
+        }
+        self.declare(channel, declare)
     }
 
     /// Declares a queue. The counts of an existing queue come from its leader.
@@ -293,7 +302,7 @@ impl NodeBroker<'_, '_> {
         if_empty: bool,
     ) -> Option<Answer> {
         let only = DeleteConditions { if_unused, if_empty };
-        let counts = if self.has_taken_over(meta.id, Removal::Delete(only)) {
+        let counts = if self.can_remove_now(meta.id, Removal::Delete(only)) {
             self.services.deletions.decide_delete_if(meta, only)
         } else {
             match self.services.origin.requests().no_leader_error(meta.id) {
@@ -496,7 +505,7 @@ impl NodeBroker<'_, '_> {
     }
 
     fn counts(&mut self, channel: ChannelKey, queue: QueueId) -> Option<Answer> {
-        if !self.services.peers.leads(queue) {
+        if !self.services.peers.leads(queue) || self.is_behind_publishes(queue) {
             return match self.services.origin.requests().no_leader_error(queue) {
                 Some(error) => Some(Answer::Counts(Err(error))),
                 None => self.ask_leader(queue, RequestKind::Counts { channel }),

@@ -6,6 +6,7 @@ use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, Timestamp};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::proxy::leader::LeaderProxy;
@@ -26,6 +27,8 @@ pub(crate) struct PublishForwarder {
     peers: Arc<Peers>,
     proxies: Arc<ProxyTable>,
     leader: Arc<LeaderProxy>,
+    /// See [`Self::take_advanced`]. No other lock is taken under this one.
+    advanced: Mutex<Vec<QueueId>>,
 }
 
 /// The result of one step of sending a proxy's waiting publishes.
@@ -61,6 +64,7 @@ impl PublishForwarder {
             peers: Arc::clone(state.peers()),
             proxies: Arc::clone(proxies),
             leader: Arc::clone(leader),
+            advanced: Mutex::default(),
         })
     }
 
@@ -162,6 +166,10 @@ impl PublishForwarder {
         }
         if state.sending.take().is_some() {
             proxy.sent.notify_all();
+        }
+        if std::mem::take(&mut state.has_waiting_request) {
+            self.advanced.lock().push(proxy.id);
+            self.peers.send_queues().wake();
         }
         let leader = self.peers.leader_of(proxy.id);
         let remote_leader = match leader {
@@ -273,9 +281,21 @@ impl PublishForwarder {
         credit.wake();
     }
 
-    /// Sends a client's publishes without credit, so that its request does not overtake them.
+    /// Returns whether a client has publishes that its request would overtake.
+    pub(crate) fn has_waiting(&self, queue: QueueId, client: ConnectionId) -> bool {
+        self.proxies
+            .get(queue)
+            .is_some_and(|it| it.state.lock().has_waiting_before(client, u64::MAX))
+    }
+
+    /// Takes the queues that may have been sent the publishes for which a request waits.
+    pub(super) fn take_advanced(&self) -> Vec<QueueId> {
+        std::mem::take(&mut *self.advanced.lock())
+    }
+
+    /// Sends a closed client's publishes without credit, so that they precede its successor's.
     /// It blocks while another thread is passing them to the local queue.
-    pub(crate) fn send_at_once(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
+    fn send_at_once(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let mut state = proxy.state.lock();
         let Some(producer) = state.producers.get_mut(&client) else { return };
@@ -295,16 +315,20 @@ impl PublishForwarder {
         });
     }
 
-    /// Sends a connection's waiting publishes past the peer connection's budget, so that its get,
-    /// purge or delete does not overtake them. The connection's own limit bounds them.
+    /// Sends a connection's waiting publishes past the peer connection's budget, as far as they get
+    /// credit.
     pub(super) fn flush_publishes(
         &self,
         (leader, queue): (NodeId, QueueId),
         state: &mut ProxyState,
         connection: ConnectionId,
+        now: Timestamp,
     ) {
         let Some(publisher) = state.producers.get_mut(&connection) else { return };
-        while publisher.has_more() {
+        let key = ProducerKey { connection, queue };
+        while publisher.has_more()
+            && self.take_credit(key, Leads::There(leader), publisher, false, now)
+        {
             self.send_runs(leader, queue, publisher.take_unsent());
         }
     }
@@ -361,7 +385,7 @@ impl PublishForwarder {
                     && self.peers.is_reachable(leader)
                     && self.peers.has_majority(queue)
                 {
-                    self.flush_publishes((leader, queue), &mut state, handle.id);
+                    self.flush_publishes((leader, queue), &mut state, handle.id, now);
                 }
                 let Some(publisher) = state.producers.get_mut(&handle.id) else { continue };
                 publisher.ended = true;

@@ -84,7 +84,9 @@ impl Requester {
     pub(crate) fn send(&self, request: PendingRequest, now: Timestamp) {
         let queue = request.queue;
         let proxy = self.proxies.get_for_request(queue);
-        let number = self.open_requests.open(request, &self.state);
+        let next_publish =
+            proxy.state.lock().producers.get(&request.handle.id).map_or(0, |it| it.next);
+        let number = self.open_requests.open(request, next_publish, &self.state);
         let mut turn = Turn::new(now);
         // This node may have become the leader meanwhile.
         self.send_open(queue, vec![number], &mut turn);
@@ -131,6 +133,8 @@ impl Requester {
             };
             match route {
                 Route::Here(_) | Route::There(..) if is_held => self.open_requests.hold(number),
+                Route::Here(_) | Route::There(..)
+                    if has_majority && self.await_publishes(queue, number, turn.now) => {}
                 Route::There(node, epoch) if self.peers.is_reachable(node) => {
                     let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
@@ -147,7 +151,12 @@ impl Requester {
                                 ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
                             );
                         if follows_publishes && let Some(state) = state.as_mut() {
-                            self.publishes.flush_publishes((node, queue), state, connection);
+                            self.publishes.flush_publishes(
+                                (node, queue),
+                                state,
+                                connection,
+                                turn.now,
+                            );
                         }
                         match message {
                             ProxyRequest::Purge { request, .. } if is_timed => {
@@ -177,6 +186,38 @@ impl Requester {
                     self.refuse(&request, error, turn);
                 }
             }
+        }
+    }
+
+    /// Holds a request back if it would overtake publishes of its connection, and returns whether
+    /// it does. Sending those without credit would let each connection add to the replicas' memory.
+    fn await_publishes(&self, queue: QueueId, number: u64, now: Timestamp) -> bool {
+        let Some((connection, next_publish)) = self.open_requests.earlier_publishes(number) else {
+            return false;
+        };
+        let Some(proxy) = self.proxies.get(queue) else { return false };
+        let mut state = proxy.state.lock();
+        if let Leads::There(leader) = self.peers.leader_of(queue)
+            && self.peers.is_reachable(leader)
+        {
+            self.publishes.flush_publishes((leader, queue), &mut state, connection, now);
+        }
+        let must_wait = state.has_waiting_before(connection, next_publish);
+        if must_wait {
+            state.has_waiting_request = true;
+            self.open_requests.hold(number);
+        }
+        must_wait
+    }
+
+    /// Sends the requests whose earlier publishes have gone.
+    pub(crate) fn resume_after_publishes(&self, now: Timestamp) {
+        for queue in self.publishes.take_advanced() {
+            let mut held = self.open_requests.numbers(queue);
+            held.retain(|number| self.open_requests.is_held(*number));
+            let mut turn = Turn::new(now);
+            self.send_open(queue, held, &mut turn);
+            self.state.finish(&mut turn);
         }
     }
 
@@ -216,7 +257,9 @@ impl Requester {
             RequestKind::Purge { .. } => Answer::Purged(Err(error)),
             RequestKind::Counts { .. } => Answer::Counts(Err(error)),
             RequestKind::Apply { .. } => Answer::Applied(Err(error)),
-            RequestKind::Declare { .. } => Answer::Declared(Err(error)),
+            RequestKind::Declare { .. } | RequestKind::DeclareLater { .. } => {
+                Answer::Declared(Err(error))
+            }
             RequestKind::Delete { .. } => Answer::Deleted(Err(error)),
         });
     }
@@ -264,6 +307,7 @@ impl Requester {
                     .decide_delete_if(queue, DeleteConditions { if_unused, if_empty });
                 self.complete_counts(request, Some(counts), turn);
             }
+            RequestKind::DeclareLater { .. } => self.complete_counts(request, None, turn),
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
                 let is_link = request.handle.is_link();
                 let counts = self.executor.with_queue(&cell, turn, |queue, _| {
@@ -303,7 +347,8 @@ impl Requester {
             RequestKind::Get { .. } => Answer::Got(Ok(None)),
             RequestKind::Purge { .. } => Answer::Purged(Ok(0)),
             RequestKind::Counts { .. } | RequestKind::Apply { .. } => Answer::Counts(Ok(None)),
-            RequestKind::Declare { channel, declare, .. } => {
+            RequestKind::Declare { channel, declare, .. }
+            | RequestKind::DeclareLater { channel, declare } => {
                 let channel = *channel;
                 return request
                     .handle
@@ -480,6 +525,10 @@ impl Requester {
                 let Counts { ready, consumers } = response;
                 let queue = Arc::clone(queue);
                 request.answer(Answer::Declared(Ok(Declared { queue, ready, consumers })));
+            }
+            RequestKind::DeclareLater { channel, declare } => {
+                let declare = Arc::clone(declare);
+                request.handle.mailbox.retry(Retry::Declare { channel: *channel, declare });
             }
             RequestKind::Delete { then, .. } => {
                 if let Some(answer) = then(response, turn.now) {

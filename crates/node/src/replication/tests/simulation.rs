@@ -256,6 +256,14 @@ fn next_huge_message_waits_while_another_node_forwards_one() {
 }
 
 #[test]
+fn declares_after_a_failover_send_no_publishes_without_credit() {
+    let case = "1798964000355:Alarm,Bodies,GiveUp,LargeMessages,MirroredAllQueue,OneWayPartition,\
+                Paging,Pause,RejectAll,SkewClock,SlowFsyncs,SmallBudget,SmallWindow:\
+                1,2,3,23,24,25,26,28,29,30,32,34,113,116,121,122";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn late_ack_of_a_restarted_snapshot_loses_no_chunk() {
     assert_eq!(simulate(&Case::of(1_798_942_002_763), false).violation, None);
 }

@@ -61,8 +61,28 @@ fn large_copies_wait_for_earlier_ones_and_no_request_overtakes_them() {
     let length = |queue| node.state().queues().get(queue).unwrap().queue.lock().n_messages();
     assert_eq!(queues.map(length), [1, 0, 0]);
     client.call(Call::Purge { queue: queues[2] });
+    assert_eq!(queues.map(length), [1, 0, 0]);
+    assert_eq!(n_confirmed(&mut world, std::slice::from_mut(&mut client)), 3);
     assert!(matches!(client.answer(), Answer::Purged(Ok(1))));
-    assert_eq!(n_confirmed(&mut world, &mut [client]), 3);
+}
+
+#[test]
+fn requests_wait_with_the_publishes_that_a_full_follower_holds_up() {
+    for origin in [0, 1] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
+        let mut clients = publishers(&world, origin, queue);
+        clients[1].call(Call::Get { queue, no_ack: true });
+        clients[2].call(Call::Counts { queue });
+        clients[3].call(Call::Purge { queue });
+        assert_eq!(n_confirmed(&mut world, &mut clients), 1);
+        assert!(!clients[1..4].iter_mut().any(Client::has_response));
+        drop(logs);
+        assert_eq!(n_confirmed(&mut world, &mut clients), 8);
+        // The get may have to read its message from disk.
+        n_confirmed(&mut world, &mut clients);
+        assert!(clients[1..4].iter_mut().all(Client::has_response));
+    }
 }
 
 #[test]

@@ -54,8 +54,10 @@ struct OpenRequest {
     sent_to: Option<NodeId>,
     /// The number that it was last sent with.
     sent_as: u64,
-    /// Whether it waits for a lease or for its queue's majority.
+    /// Whether it waits for a lease, for its queue's majority or for earlier publishes.
     is_held: bool,
+    /// The number of its connection's first later publish to the queue.
+    next_publish: u64,
     /// `None` unless it could undo later work.
     fence: Option<RequestFence>,
     request: PendingRequest,
@@ -94,6 +96,8 @@ pub(crate) enum RequestKind {
     Apply { channel: ChannelKey, command: Box<Command>, reply: ReplyBuilder },
     /// Reads the counts for a declare of an existing queue.
     Declare { channel: ChannelKey, queue: Arc<QueueMeta>, declare: Arc<QueueDeclare> },
+    /// Only waits for earlier publishes. The client's connection then runs the declare.
+    DeclareLater { channel: ChannelKey, declare: Arc<QueueDeclare> },
     /// Reads the counts for a delete, which `then` continues.
     Delete {
         channel: ChannelKey,
@@ -126,6 +130,11 @@ impl RequestKind {
         }
     }
 
+    /// Returns whether it takes or counts the queue's messages.
+    fn observes_messages(&self) -> bool {
+        !matches!(self, Self::Consume { .. } | Self::Finish { .. } | Self::Apply { .. })
+    }
+
     fn is_get(&self) -> bool {
         matches!(self, Self::Get { .. })
     }
@@ -138,6 +147,7 @@ impl RequestKind {
             | Self::Counts { channel }
             | Self::Apply { channel, .. }
             | Self::Declare { channel, .. }
+            | Self::DeclareLater { channel, .. }
             | Self::Delete { channel, .. } => *channel,
             Self::Finish { consumer } => consumer.spec.channel,
         }
@@ -145,7 +155,7 @@ impl RequestKind {
 }
 
 impl RequestTable {
-    pub(super) fn open(&self, request: PendingRequest, node: &NodeState) -> u64 {
+    pub(super) fn open(&self, request: PendingRequest, next_publish: u64, node: &NodeState) -> u64 {
         let fence = match &request.kind {
             RequestKind::Apply { command, .. } => {
                 RequestFence::of_command(command, &request.handle, node)
@@ -159,7 +169,14 @@ impl RequestTable {
         inner.last += 1;
         let number = inner.last;
         inner.by_queue.insert((request.queue, number));
-        let open = OpenRequest { sent_to: None, sent_as: number, is_held: false, fence, request };
+        let open = OpenRequest {
+            sent_to: None,
+            sent_as: number,
+            is_held: false,
+            next_publish,
+            fence,
+            request,
+        };
         inner.open.insert(number, open);
         number
     }
@@ -181,6 +198,13 @@ impl RequestTable {
     /// Returns the fence of a request that could undo later work.
     pub(super) fn fence(&self, number: u64) -> Option<RequestFence> {
         self.inner.lock().open.get(&number)?.fence.clone()
+    }
+
+    /// Returns a request's connection and the number below which its publishes must go first.
+    pub(super) fn earlier_publishes(&self, number: u64) -> Option<(ConnectionId, u64)> {
+        let inner = self.inner.lock();
+        let open = inner.open.get(&number)?;
+        open.request.kind.observes_messages().then_some((open.request.handle.id, open.next_publish))
     }
 
     /// Records that a request is sent to `node`. Returns its connection and wire message, or `None`
@@ -230,6 +254,7 @@ impl RequestTable {
             }
             RequestKind::Counts { .. }
             | RequestKind::Declare { .. }
+            | RequestKind::DeclareLater { .. }
             | RequestKind::Delete { .. } => ProxyRequest::Counts { request: number, queue },
         };
         Some((open.request.handle.id, message))
