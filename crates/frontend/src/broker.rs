@@ -180,6 +180,11 @@ pub trait Broker: ReleasedMethods {
     /// is to go on instead.
     fn await_turn(&mut self, channel: ChannelKey) -> bool;
 
+    /// Returns when a call was last seen to wait for the connection's earlier publishes.
+    fn awaited_publishes_at(&self) -> Option<Timestamp> {
+        None
+    }
+
     /// Returns whether a queue has only this node's commit log, and has the connection's publishes.
     /// What the connection does to such queues reaches the disk in order.
     fn is_in_local_log(&mut self, queue: QueueId) -> bool;

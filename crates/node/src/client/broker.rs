@@ -370,6 +370,10 @@ impl Broker for NodeBroker<'_, '_> {
         true
     }
 
+    fn awaited_publishes_at(&self) -> Option<Timestamp> {
+        self.handle.presence.awaited_publishes_at()
+    }
+
     fn is_in_local_log(&mut self, queue: QueueId) -> bool {
         let ClientServices { state, peers, origin, .. } = self.services;
         if peers.membership().is_none() {

@@ -365,6 +365,12 @@ impl<P: Protocol> ClientSession<P> {
         !self.local.awaiting_turn.is_empty()
     }
 
+    /// Returns when a call was last seen to wait for the connection's earlier publishes.
+    #[doc(hidden)]
+    pub fn awaited_publishes_at(&self) -> Option<Timestamp> {
+        self.handle.presence.awaited_publishes_at()
+    }
+
     /// Returns whether publishing waits for earlier publishes to be stored or consumed.
     #[doc(hidden)]
     pub fn is_throttled(&self, now: Timestamp) -> bool {

@@ -205,7 +205,7 @@ impl Requester {
         let must_wait = state.has_waiting_before(connection, next_publish);
         if must_wait {
             state.has_waiting_request = true;
-            self.open_requests.hold(number);
+            self.open_requests.hold_for_publishes(number, now);
         }
         must_wait
     }

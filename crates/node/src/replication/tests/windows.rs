@@ -9,6 +9,7 @@ use leveret_frontend::contract::Call;
 use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
 
 use super::{text, wait_in_sync};
+use crate::testing::amqp::Amqp;
 use crate::testing::{Client, World};
 
 const BUDGET_BYTES: usize = 12 << 20;
@@ -82,6 +83,37 @@ fn requests_wait_with_the_publishes_that_a_full_follower_holds_up() {
         // The get may have to read its message from disk.
         n_confirmed(&mut world, &mut clients);
         assert!(clients[1..4].iter_mut().all(Client::has_response));
+    }
+}
+
+#[test]
+fn close_waits_for_a_publish_behind_a_request_that_a_full_follower_holds_up() {
+    for origin in [0, 1] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
+        let mut first = Client::new(world.node(origin).unwrap(), world.time());
+        first.publish(queue, &[&"m".repeat(SHARE_BYTES)]);
+        assert_eq!(n_confirmed(&mut world, &mut [first]), 1);
+
+        let mut client = Amqp::connect(world.node(origin).unwrap(), world.time());
+        client.publish_body(("", "q1"), &[], None, "m".repeat(40_000).as_bytes());
+        client.flush(world.time());
+        // A passive queue.declare with no-wait, a publish and connection.close.
+        client.method(1, (50, 10), b"\0\0\x02q1\x11\0\0\0\0");
+        client.publish("", "q1", &[]);
+        client.method(0, (10, 50), &[0, 200, 0, 0, 0, 0, 0]);
+        client.flush(world.time());
+
+        let mut length_after_ten_seconds = || {
+            for _ in 0..2 {
+                n_confirmed(&mut world, &mut []);
+                client.flush(world.time());
+            }
+            world.node(0).unwrap().state().queues().get(queue).unwrap().queue.lock().n_messages()
+        };
+        assert_eq!(length_after_ten_seconds(), 1);
+        drop(logs);
+        assert_eq!(length_after_ten_seconds(), 3);
     }
 }
 

@@ -5,6 +5,7 @@ use leveret_codec::amqp::connection;
 use leveret_frontend::Output;
 use leveret_frontend::connection::TokenRenewal;
 use leveret_frontend::contract::{Broker, Protocol};
+use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_model::Timestamp;
 
 use crate::connection::{Connection, Phase};
@@ -48,10 +49,16 @@ impl Connection {
                 }
             }
             (Phase::Running, BackendWait::Close(method, until)) => {
-                let has_backend = self.shared.client.decisions().is_some();
+                let mut awaits_calls = self.shared.client.decisions().is_some();
+                if let Some(at) = broker.awaited_publishes_at() {
+                    // Such a call is only slow, so its wait does not count.
+                    let extended = at.plus(BUFFERED_INPUT_WAIT_MS);
+                    *until = extended.max(*until);
+                    awaits_calls |= now < extended;
+                }
                 let must_wait = self.has_buffered_input() && now < *until
                     || self.channels.iter_mut().any(|channel| channel.awaits_turn())
-                    || has_backend && self.channels.iter_mut().any(|channel| channel.is_waiting());
+                    || awaits_calls && self.channels.iter_mut().any(|channel| channel.is_waiting());
                 if !must_wait {
                     return self.close_by_client(method, now, broker, out);
                 }
