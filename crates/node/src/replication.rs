@@ -162,7 +162,9 @@ impl ReplicaManager {
     /// them for a replica that is out of sync, whose disk may have stalled.
     fn paces_catch_up(&self, message: &ReplicaMessage) -> bool {
         let ReplicaMessage::Append(append) = message else { return false };
-        self.state.memory().exceeds_share(MemoryUse::Logs, 2)
+        let memory = self.state.memory();
+        memory.is_exhausted()
+            && memory.exceeds_share(MemoryUse::Logs, 2)
             && self
                 .peers
                 .metadata()

@@ -187,7 +187,7 @@ fn follower_with_a_stalled_disk_stops_taking_small_entries_too() {
     client.publish(queue, &[&body]);
     world.pump();
     world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
-    for _ in 0..BUDGET_BYTES / body.len() {
+    for _ in 0..2 * BUDGET_BYTES / body.len() {
         client.publish(queue, &[&body]);
         world.pump();
         world.run_for(2);
@@ -198,7 +198,7 @@ fn follower_with_a_stalled_disk_stops_taking_small_entries_too() {
         let driver = cell.replica.lock();
         driver.as_ref().unwrap().replica().unwrap().log().byte_len()
     };
-    assert!(log_bytes <= BUDGET_BYTES / 2 + SHARE_BYTES, "{log_bytes}");
+    assert!(log_bytes <= BUDGET_BYTES + SHARE_BYTES, "{log_bytes}");
     for _ in 0..6 {
         n_confirmed(&mut world, &mut []);
     }
