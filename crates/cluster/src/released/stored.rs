@@ -5,8 +5,8 @@ use leveret_model::OpIndex;
 use super::V0_1;
 use crate::ids::{Epoch, Incarnation, Position, ProducerId, ReplicaId};
 use crate::replication::stored::{
-    CheckpointHead, LogWrite, ReplicaIdentity, SnapshotChunk, SnapshotPayload, decode_writes,
-    encode_writes,
+    CheckpointHead, ChunkListId, LogWrite, ReplicaIdentity, SnapshotChunk, SnapshotPayload,
+    decode_writes, encode_writes,
 };
 use crate::replication::{Entry, OpBytes, Payload, PublishRange};
 
@@ -69,4 +69,13 @@ fn sync_parts_keep_their_released_bytes() {
         [SnapshotPayload::Chunk(chunk), SnapshotPayload::Gone, state, SnapshotPayload::Begins];
     let encode = |part: &SnapshotPayload| part.to_bytes().to_vec();
     V0_1.check("sync-parts", &all, encode, |bytes| SnapshotPayload::read(bytes).unwrap());
+}
+
+#[test]
+fn part_that_names_its_list_keeps_its_bytes() {
+    let list = ChunkListId { number: 300, has: vec![(2, 7)] };
+    let bytes = list.with_payload(&SnapshotPayload::Gone);
+    assert_eq!(*bytes, [0x7f, 172, 2, 1, 2, 7, 1]);
+    assert_eq!(ChunkListId::split(&bytes), Some((list, &[1][..])));
+    assert_eq!(SnapshotPayload::read(&bytes), Ok(SnapshotPayload::Gone));
 }

@@ -180,6 +180,14 @@ impl Replica {
         fx.sends.push((leader, ReplicaMessage::PartAck(ack)));
     }
 
+    /// Returns whether a part is the next one of the snapshot that is being received.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expects_part(&self, part: &SnapshotPart) -> bool {
+        let Role::Follower(follower) = &self.role else { return false };
+        part.epoch == self.promised && follower.incoming == Some((part.at, part.part))
+    }
+
     /// Returns whether a snapshot is being received.
     #[must_use]
     pub fn is_receiving_snapshot(&self) -> bool {

@@ -94,9 +94,9 @@ pub enum SnapshotPayload {
 /// Identifies the list of chunks that a part's number refers to. From feature level 4, it precedes
 /// the payload of every part but the first.
 #[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkListId {
-    /// Unique within a leader epoch.
+    /// Unique within a leader epoch, and never 0.
     pub number: u64,
     /// The follower's messages, which the list leaves out.
     pub has: RetainedPositions,

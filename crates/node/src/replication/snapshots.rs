@@ -57,7 +57,7 @@ impl SnapshotSender {
             repair: Arc::clone(repair),
             throttle: Mutex::default(),
             in_flight: Arc::default(),
-            next_list: AtomicU64::default(),
+            next_list: AtomicU64::new(1),
         })
     }
 

@@ -132,10 +132,15 @@ impl ReplicaDriver {
         message: &ReplicaMessage,
         fx: &mut replication::Effects,
     ) -> Option<&mut Replica> {
-        match self.state.incoming() {
-            Some(snapshot) if snapshot.is_early(message) => return None,
-            Some(snapshot) if snapshot.conflicts_with(message) => self.log.abandon_snapshot(fx),
-            _ => {}
+        if let ReplicaMessage::Part(part) = message
+            && let Some(snapshot) = self.state.incoming()
+        {
+            if snapshot.is_early(part) {
+                return None;
+            }
+            if self.log.expects_part(part) && snapshot.conflicts_with(part) {
+                self.log.abandon_snapshot(fx);
+            }
         }
         self.replica_mut()
     }

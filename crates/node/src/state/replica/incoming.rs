@@ -24,7 +24,7 @@ use crate::state::journal::{ChunkDestination, ReplicaWrite};
 #[derive(Debug, Default)]
 pub(super) struct IncomingSnapshot {
     target: ChunkTarget,
-    /// The number of the leader's list that the parts so far came from.
+    /// The number of the leader's list that the parts so far came from, or 0 if they name none.
     list: Option<u64>,
     /// The queue state from the last part, once it has arrived.
     state: Option<Arc<[u8]>>,
@@ -81,18 +81,16 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Returns whether a message is a later part, although the first is not acked yet. The leader
+    /// Returns whether this is a later part, although the first is not acked yet. The leader
     /// sends one if it takes an ack from an earlier attempt for the answer. Accepting it would lose
     /// messages: the rebuild before the checkpoint drops a chunk, and a state replaces the slot.
-    pub(super) fn is_early(&self, message: &ReplicaMessage) -> bool {
-        matches!(self.target, ChunkTarget::AwaitingCheckpoint { .. })
-            && matches!(message, ReplicaMessage::Part(part) if part.part > 0)
+    pub(super) fn is_early(&self, part: &SnapshotPart) -> bool {
+        matches!(self.target, ChunkTarget::AwaitingCheckpoint { .. }) && part.part > 0
     }
 
-    /// Returns whether a message is a part of another attempt: its list leaves out other messages
-    /// than this replica has, or numbers the chunks differently than the earlier parts.
-    pub(super) fn conflicts_with(&self, message: &ReplicaMessage) -> bool {
-        let ReplicaMessage::Part(part) = message else { return false };
+    /// Returns whether a part belongs to another attempt: its list leaves out other messages than
+    /// this replica has, or numbers the chunks differently than the earlier parts.
+    pub(super) fn conflicts_with(&self, part: &SnapshotPart) -> bool {
         let Some((list, _)) = ChunkListId::split(&part.state) else { return false };
         let fits = match &self.target {
             ChunkTarget::NewSlot { .. } => list.has.is_empty(),
@@ -104,7 +102,9 @@ impl IncomingSnapshot {
 
     /// Handles a part, and returns the write for it if it is a chunk.
     pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
-        self.list = ChunkListId::split(&part.state).map(|(list, _)| list.number);
+        if part.part > 0 {
+            self.list = Some(ChunkListId::split(&part.state).map_or(0, |(list, _)| list.number));
+        }
         match SnapshotPayload::read(&part.state) {
             Ok(SnapshotPayload::Chunk(chunk)) => {
                 let to = match &mut self.target {

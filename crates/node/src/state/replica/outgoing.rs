@@ -234,7 +234,7 @@ mod tests {
             snapshots.begin_outgoing(&Arc::new(AtomicUsize::new(0)));
             let is_listed = snapshots.chunks_for(node).is_some();
             if !is_listed {
-                let id = ChunkListId { number: 0, has };
+                let id = ChunkListId { number: 1, has };
                 snapshots.outgoing[0].stage =
                     SnapshotStage::Listed { id, state: [].into(), chunks: Vec::new() };
             }
