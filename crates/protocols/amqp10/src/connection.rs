@@ -318,8 +318,11 @@ impl Control {
     /// Carries out the client's `close`, if it has sent one that need not wait.
     #[inline]
     fn advance_close<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
-        let Some(deadline) = self.close_deadline else { return };
-        if cx.shared.awaits_turn() || (cx.now < deadline && cx.shared.has_unfinished_work()) {
+        let Some(deadline) = &mut self.close_deadline else { return };
+        if let Some(at) = cx.broker.awaited_publishes_at() {
+            *deadline = at.plus(BUFFERED_INPUT_WAIT_MS).max(*deadline);
+        }
+        if cx.shared.awaits_turn() || (cx.now < *deadline && cx.shared.has_unfinished_work()) {
             return;
         }
         self.close_sessions(false, cx);

@@ -213,11 +213,17 @@ impl Requester {
     /// Sends the requests whose earlier publishes have gone.
     pub(crate) fn resume_after_publishes(&self, now: Timestamp) {
         for queue in self.publishes.take_advanced() {
-            let mut held = self.open_requests.numbers(queue);
-            held.retain(|number| self.open_requests.is_held(*number));
             let mut turn = Turn::new(now);
-            self.send_open(queue, held, &mut turn);
+            self.send_held(queue, self.open_requests.numbers(queue), &mut turn);
             self.state.finish(&mut turn);
+        }
+    }
+
+    /// Sends those of a queue's requests that have been held back.
+    pub(super) fn send_held(&self, queue: QueueId, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
+        requests.retain(|number| self.open_requests.is_held(*number));
+        if !requests.is_empty() {
+            self.send_open(queue, requests, turn);
         }
     }
 

@@ -81,7 +81,11 @@ fn requests_wait_with_the_publishes_that_a_full_follower_holds_up() {
         drop(logs);
         assert_eq!(n_confirmed(&mut world, &mut clients), 8);
         // The get may have to read its message from disk.
-        n_confirmed(&mut world, &mut clients);
+        for _ in 0..5 {
+            world.pump();
+            world.run_for(10);
+            clients.iter_mut().for_each(Client::look);
+        }
         assert!(clients[1..4].iter_mut().all(Client::has_response));
     }
 }

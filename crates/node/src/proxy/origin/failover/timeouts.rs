@@ -34,7 +34,7 @@ impl OriginFailover {
     fn review(&self, proxy: &QueueProxy, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
         let service = self.peers.service(proxy.id);
         if service == Service::NoMajority {
-            self.send_held(proxy.id, requests.clone(), turn);
+            self.requests.send_held(proxy.id, requests.clone(), turn);
         }
         let _guard = (service == Service::Unreachable).then(|| self.proxies.lock_consumers());
         let mut state = proxy.state.lock();
@@ -73,13 +73,6 @@ impl OriginFailover {
         if has_unsent {
             self.publishes.send_waiting(proxy, turn);
         }
-        self.send_held(proxy.id, requests, turn);
-    }
-
-    fn send_held(&self, queue: QueueId, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
-        requests.retain(|number| self.open_requests.is_held(*number));
-        if !requests.is_empty() {
-            self.requests.send_open(queue, requests, turn);
-        }
+        self.requests.send_held(proxy.id, requests, turn);
     }
 }
