@@ -22,6 +22,9 @@ use crate::client::ClientSession;
 use crate::node::{Node, NodeConfig};
 use crate::state::Endpoints;
 
+/// The most bytes of a body in one frame of the negotiated size.
+const BODY_FRAME_BYTES: usize = 128 * 1024 - 8;
+
 /// A standalone node in virtual time, whose disk syncs only on request.
 pub(crate) struct Standalone {
     pub(crate) node: Arc<Node>,
@@ -267,7 +270,9 @@ impl Amqp {
         let head = [&[0, 60, 0, 0][..], &size, &[present, 0]].concat();
         let expiration = ttl.map(|ms| short(&ms.to_string())).unwrap_or_default();
         self.frame(2, 1, &[head, long(&table(headers)), vec![2], expiration].concat());
-        self.frame(3, 1, body);
+        let (first, rest) = body.split_at(body.len().min(BODY_FRAME_BYTES));
+        self.frame(3, 1, first);
+        rest.chunks(BODY_FRAME_BYTES).for_each(|part| self.frame(3, 1, part));
         self.confirms.push(None);
         self
     }

@@ -100,7 +100,7 @@ fn close_waits_for_a_publish_behind_a_request_that_a_full_follower_holds_up() {
         assert_eq!(n_confirmed(&mut world, &mut [first]), 1);
 
         let mut client = Amqp::connect(world.node(origin).unwrap(), world.time());
-        client.publish_body(("", "q1"), &[], None, "m".repeat(40_000).as_bytes());
+        client.publish_body(("", "q1"), &[], None, "m".repeat(SHARE_BYTES / 4).as_bytes());
         client.flush(world.time());
         // A passive queue.declare with no-wait, a publish and connection.close.
         client.method(1, (50, 10), b"\0\0\x02q1\x11\0\0\0\0");
