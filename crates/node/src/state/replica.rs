@@ -699,8 +699,8 @@ impl ReplicaDriver {
             ReplicaState::Leading { .. } => {}
             ReplicaState::Recovered { .. } | ReplicaState::Rebuilding(_) => return,
         }
+        self.delivery_changed |= queue.has_groups() || queue.log().has_withheld_messages(commit);
         queue.mark_durable(commit, now, fx);
-        self.delivery_changed |= queue.has_groups();
     }
 
     /// Lets a leader's followers with manual sync catch up. Returns the log's further effects.
@@ -734,7 +734,7 @@ impl ReplicaDriver {
         }
         if !self.applier.has_failed()
             && let ReplicaState::Leading { leadership, .. } = &mut self.state
-            && let Some(delivers) = leadership.update_delivery(&self.log, lease, now)
+            && let Some(delivers) = leadership.update_delivery(&self.log, queue, lease, now)
         {
             self.delivery_changed = true;
             self.handover.forget_report();

@@ -42,7 +42,7 @@ impl Queue {
     }
 
     /// Marks the ops up to `upto` as visible: their messages may be delivered, and transient
-    /// messages are confirmed.
+    /// messages are confirmed. A message with a client's send id must be durable too.
     pub fn mark_visible(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         if !self.log.ops.is_kept() {
             return;
@@ -59,6 +59,9 @@ impl Queue {
     /// settled messages are free, and in a stream the messages become visible to readers.
     pub fn mark_durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.log.ops.mark_durable(upto, fx);
+        if self.log.ops.has_withheld(upto) {
+            self.mark_visible(self.log.ops.last_visible(), now, fx);
+        }
         if self.log.delivers_when_durable() {
             self.mark_visible(upto, now, fx);
         }

@@ -101,6 +101,14 @@ impl Log {
         self.ops.has_hidden(upto)
     }
 
+    /// Whether messages of visible ops up to `upto` wait for a client's send id to be durable.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_withheld_messages(&self, upto: OpIndex) -> bool {
+        self.ops.has_withheld(upto)
+    }
+
     /// Whether hidden messages of ops up to `upto` may have a higher priority than the deliverable
     /// ones.
     #[must_use]

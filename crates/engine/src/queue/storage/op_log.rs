@@ -4,15 +4,21 @@
 //! An op is *visible* once it is replicated far enough for its messages to be delivered, and
 //! *durable* once it survives a crash. The node decides both and reports them through
 //! [`Queue::mark_visible`] and [`Queue::mark_durable`].
+//!
+//! Crashes can still lose a visible op, and its [`SendId`]s with it, so that a repeat would pass as
+//! a new message. A batch with a client's id is therefore *withheld* until its op is durable, and
+//! so are the batches behind it.
 
 use super::messages::Messages;
 use super::ops::{EmittedOp, LogMode, OpIndex, Persistence, QueueOp, Visibility};
+use crate::block::Block;
 use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::effects::{Confirm, ConfirmOutcome, Effects};
 use crate::queue::features::expiry::first_expiry;
 use crate::queue::replica::Replica;
+use crate::record::send_id::SendId;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,6 +31,8 @@ pub(in crate::queue) struct OpLog(Option<Box<LogState>>);
 #[derive(Debug)]
 struct LogState {
     next: OpIndex,
+    /// The last op that was marked as visible.
+    visible: OpIndex,
     /// The last durable op.
     durable: OpIndex,
     /// The last op that a lookup or the confirm of a duplicate waits for. It can be an ack.
@@ -45,7 +53,7 @@ struct LogState {
     until_durable: VecDeque<(OpIndex, Confirm)>,
 }
 
-/// A published batch that is not yet visible.
+/// A published batch that is not yet visible, or is withheld.
 #[derive(Debug)]
 struct HiddenBatch {
     op: OpIndex,
@@ -57,6 +65,8 @@ struct HiddenBatch {
     first_expiry: Option<Timestamp>,
     /// Whether all delivery waits until this batch is visible.
     blocks_delivery: bool,
+    /// Whether its op must be durable too.
+    must_be_durable: bool,
 }
 
 /// Ops.
@@ -68,6 +78,7 @@ impl OpLog {
             LogMode::Kept { next, keep: persistence, shown: visibility } => {
                 Some(Box::new(LogState {
                     next,
+                    visible: OpIndex(0),
                     durable: OpIndex(next.0.saturating_sub(1)),
                     awaited: OpIndex(0),
                     persistence,
@@ -292,6 +303,17 @@ impl OpLog {
         self.first_hidden().is_some_and(|hidden| hidden.op <= upto)
     }
 
+    /// Whether messages of ops up to `upto` are hidden although their ops are visible.
+    #[inline]
+    pub(in crate::queue) fn has_withheld(&self, upto: OpIndex) -> bool {
+        self.has_hidden(upto.min(self.last_visible()))
+    }
+
+    #[inline]
+    pub(in crate::queue) fn last_visible(&self) -> OpIndex {
+        self.0.as_ref().map_or(OpIndex(0), |log| log.visible)
+    }
+
     /// Holds delivery until all currently hidden messages are visible.
     pub(in crate::queue) fn wait_for_hidden(&mut self) {
         let Some(log) = &mut self.0 else { return };
@@ -304,7 +326,7 @@ impl OpLog {
     }
 
     /// Shows the messages of the ops up to `upto`, and sends the confirms that waited for that.
-    /// Returns the earliest expiry among those messages.
+    /// Withheld messages stay hidden. Returns the earliest expiry among the others.
     pub(in crate::queue) fn mark_visible(
         &mut self,
         upto: OpIndex,
@@ -313,8 +335,13 @@ impl OpLog {
     ) -> Option<Timestamp> {
         let log = self.0.as_mut()?;
         release(&mut log.until_visible, upto, fx);
+        log.visible = log.visible.max(upto).min(OpIndex(log.next.0.saturating_sub(1)));
+        let durable = if log.visibility == Visibility::AtOnce { upto } else { log.durable };
+        let is_due = |batch: &mut HiddenBatch| {
+            batch.op <= upto && (!batch.must_be_durable || batch.op <= durable)
+        };
         let mut first_expiry = None;
-        while let Some(batch) = log.hidden.pop_front_if(|hidden| hidden.op <= upto) {
+        while let Some(batch) = log.hidden.pop_front_if(is_due) {
             messages.make_visible(batch.end);
             first_expiry = first_expiry.into_iter().chain(batch.first_expiry).min();
         }
@@ -341,10 +368,16 @@ impl LogState {
                 end: first.plus(block.len().into()),
                 numbers: before..before + u64::from(n_ready),
                 blocks_delivery: false,
+                must_be_durable: has_client_send_id(block),
                 first_expiry: if is_ready { first_expiry(block) } else { None },
             });
         }
     }
+}
+
+fn has_client_send_id(block: &Block) -> bool {
+    let mut ids = (0..block.len()).filter_map(|at| SendId::of(block.record(at).sections()));
+    block.may_have_send_ids() && ids.any(|id| id.moved.is_none())
 }
 
 fn release(waiting: &mut VecDeque<(OpIndex, Confirm)>, upto: OpIndex, fx: &mut Effects) {

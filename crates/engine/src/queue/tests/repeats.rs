@@ -80,6 +80,24 @@ fn repeat_is_not_confirmed_before_its_message_is_durable() {
 }
 
 #[test]
+fn replicated_message_is_not_delivered_before_its_clients_id_is_durable() {
+    let mut bench = durable();
+    bench.queue.set_replicated(true, bench.now, &mut bench.fx);
+    let other = |key| SendId { sender: 8, ..moved(1, key) };
+    for next in [other(1), id(2), other(3), other(4)] {
+        send(&mut bench, &[next]);
+    }
+    bench.queue.mark_visible(OpIndex(3), bench.now, &mut bench.fx);
+    assert_eq!([bench.get(), bench.get()], [Some(1), None]);
+    bench.queue.mark_durable(OpIndex(1), bench.now, &mut bench.fx);
+    assert_eq!(bench.get(), None);
+    assert!(bench.queue.log().has_withheld_messages(OpIndex(2)));
+    bench.queue.mark_durable(OpIndex(2), bench.now, &mut bench.fx);
+    assert_eq!([bench.get(), bench.get(), bench.get()], [Some(2), Some(3), None]);
+    assert!(!bench.queue.log().has_withheld_messages(OpIndex(4)));
+}
+
+#[test]
 fn refused_message_is_new_when_it_comes_again() {
     let overflow = Overflow::RejectPublish;
     let mut bench =

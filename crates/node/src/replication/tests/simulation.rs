@@ -278,6 +278,16 @@ fn repeat_of_a_moved_message_is_drained_although_an_exchange_is_gone() {
 }
 
 #[test]
+fn qos_2_message_arrives_once_although_a_follower_and_then_its_leader_crash() {
+    let case = "1798965005036:AutoDelete,Cancel,Chained,Crash,Devices,ExclusiveQueue,Expiry,\
+                FanoutExchange,Linger,MessageTtls,MirroredAllQueue,MirroredDeadLetters,\
+                MirroredTwoQueue,MoreNodes,MoveLeader,Requeue,ResetConnection,Restart,ShortTurns,\
+                SmallLimits,SmallWindow,TransientMessages:0,1,2,3,4,5,6,7,9,12,13,14,15,16,17,18,\
+                19,20,21,22,23,24,25,26,28,29,30,31,34,35,58,60";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -6,6 +6,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::replication::{PublishRange, Replica};
 use leveret_engine::Timestamp;
+use leveret_engine::queue::Queue;
 use leveret_engine::queue::storage::ops::OpIndex;
 
 use super::manual_sync::ManualSync;
@@ -76,12 +77,15 @@ impl Leadership {
     pub(super) fn update_delivery(
         &mut self,
         log: &Replica,
+        queue: &Queue,
         lease: &NodeLease,
         now: Timestamp,
     ) -> Option<bool> {
-        // Wait until the ISR has the start of this epoch. The queue cannot keep inherited messages
-        // hidden once it has published after them.
-        let may_deliver = (self.delivers || log.is_epoch_visible())
+        // Wait until the ISR has the start of this epoch, and no inherited message is withheld. The
+        // queue cannot keep those hidden once it has published after them.
+        let has_started = self.delivers
+            || log.is_epoch_visible() && !queue.log().has_withheld_messages(self.start);
+        let may_deliver = has_started
             && now >= self.deliver_from
             && (lease.allows_delivery(now) || Bug::DeliversWithoutLease.is_planted())
             && log.assignment().is_some_and(|assignment| assignment.has_quorum());
