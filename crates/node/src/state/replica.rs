@@ -6,6 +6,7 @@
 //! be rebuilt from the store. All of this runs under the queue's lock.
 
 mod applier;
+mod cell;
 mod departures;
 mod handover;
 mod holdings;
@@ -18,7 +19,6 @@ mod outgoing;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::ids::{Epoch, NodeId, Position, ProducerId};
 use leveret_cluster::metadata::QueueAssignment;
@@ -34,7 +34,6 @@ use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Confirm, ConfirmOutcome, Effects, SeqRange, Timestamp};
 use leveret_frontend::memory::MemoryBudget;
-use parking_lot::{Mutex, MutexGuard};
 
 use self::applier::EntryApplier;
 use self::departures::Departures;
@@ -49,6 +48,7 @@ use super::journal::{ReplicaWrite, is_ack, op_size};
 use super::lease::NodeLease;
 
 pub(crate) use self::applier::decode_entry_ops;
+pub(crate) use self::cell::ReplicaCell;
 pub(crate) use self::holdings::Holdings;
 pub(crate) use self::outgoing::SnapshotStage;
 
@@ -760,47 +760,5 @@ fn identity_of(replica: &Replica) -> ReplicaIdentity {
         rid: replica.replica_id(),
         lineage: replica.lineage(),
         lacks_upto: replica.lacks_upto(),
-    }
-}
-
-/// The place in a queue's cell for its replica. Once a queue has a replica, it keeps it until the
-/// local data is discarded.
-#[derive(Default)]
-pub(crate) struct ReplicaCell {
-    present: AtomicBool,
-    driver: Mutex<Option<Box<ReplicaDriver>>>,
-}
-
-impl ReplicaCell {
-    /// Returns whether the queue has a local replica, without locking.
-    #[inline]
-    pub(crate) fn is_present(&self) -> bool {
-        self.present.load(Ordering::Relaxed)
-    }
-
-    /// Locks the driver. The caller holds the queue's lock.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Box<ReplicaDriver>>> {
-        self.driver.lock()
-    }
-
-    pub(crate) fn set_present(&self, is_present: bool) {
-        self.present.store(is_present, Ordering::Relaxed);
-    }
-
-    /// Returns false while the replica waits for its assignment or for a rebuild.
-    pub(crate) fn may_checkpoint(&self) -> bool {
-        !self.is_present() || self.lock().as_ref().is_none_or(|driver| driver.may_checkpoint())
-    }
-
-    /// Returns whether chunks may be rewritten. A snapshot in transfer relies on the stored ones.
-    pub(crate) fn may_rewrite(&self) -> bool {
-        self.lock().as_ref().is_none_or(|it| it.may_checkpoint() && !it.transfers_snapshot())
-    }
-
-    /// Returns the earlier of `deadline` and the replica's own deadline.
-    pub(crate) fn deadline(&self, deadline: Option<Timestamp>) -> Option<Timestamp> {
-        let guard = self.lock();
-        let own = guard.as_ref().and_then(|driver| driver.next_deadline());
-        deadline.into_iter().chain(own).min()
     }
 }
