@@ -288,6 +288,13 @@ fn qos_2_message_arrives_once_although_a_follower_and_then_its_leader_crash() {
 }
 
 #[test]
+fn repeat_of_a_confirmed_message_may_be_nacked_after_a_long_outage() {
+    let case = "1798965006500:Deduplicates,Linger,LongFaults,MirroredChangingQueue,\
+                PartialPartition,Repeat:4,8,9,36,37";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -184,6 +184,7 @@ impl Ledger {
             sent,
             sent_at: self.now,
             outcome: Outcome::Open,
+            n_unanswered: 1,
             is_repeated: false,
             is_resent: false,
             may_time_out: false,
@@ -225,6 +226,7 @@ impl Ledger {
     /// Records that a message is published again.
     pub(super) fn repeat(&mut self, number: usize) {
         let message = &mut self.messages[number];
+        message.n_unanswered += 1;
         if message.outcome == Outcome::Refused {
             // The queues that accepted it get it again.
             message.outcome = Outcome::Open;
@@ -237,6 +239,7 @@ impl Ledger {
     /// Records that a publisher with a reference sends a message of its predecessor again.
     pub(super) fn resend(&mut self, number: usize) {
         self.messages[number].is_resent = true;
+        self.messages[number].n_unanswered += 1;
     }
 
     pub(super) fn target(&self, number: usize) -> Target {
@@ -269,6 +272,7 @@ impl Ledger {
 
     pub(super) fn answered(&mut self, number: usize, outcome: Outcome) {
         let message = &mut self.messages[number];
+        message.n_unanswered -= 1;
         if outcome == Outcome::Refused {
             let may_refuse = |queue: usize| {
                 message.may_reach(queue)
@@ -725,7 +729,7 @@ impl Ledger {
         for (number, message) in self.messages.iter_mut().enumerate() {
             let is_to_exchange = matches!(message.sent.target, Target::Exchange(_));
             let may_reach = queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
-            if message.outcome == Outcome::Open && may_reach {
+            if message.n_unanswered > 0 && may_reach {
                 message.may_time_out = true;
                 message.may_fail_after_check |=
                     message.sent_at <= served_until || number < self.first_at_level_4;

@@ -20,11 +20,14 @@ pub(super) struct Message {
     pub(super) sent: Publication,
     pub(super) sent_at: u64,
     pub(super) outcome: Outcome,
+    /// Its publishes without an answer. A repeat can have none although `outcome` is final.
+    pub(super) n_unanswered: u32,
     /// Whether a client has published it again after its confirm.
     pub(super) is_repeated: bool,
     /// Whether a later publisher has sent it too, so that the earlier one's entry may be refused.
     pub(super) is_resent: bool,
-    /// Whether it was open while a queue that it may reach had been unavailable for a minute.
+    /// Whether a publish of it was unanswered while a queue that it may reach had been unavailable
+    /// for a minute.
     pub(super) may_time_out: bool,
     /// Whether its commit may have failed after passing its check, so that the outcome is unknown.
     pub(super) may_fail_after_check: bool,

@@ -57,6 +57,30 @@ fn age_of_a_run_does_not_excuse_a_nack() {
 }
 
 #[test]
+fn outage_excuses_the_nack_of_a_repeat_but_not_the_loss_of_its_original() {
+    for send_again in [Ledger::repeat, Ledger::resend] {
+        let mut ledger = ledger_with(&[Feature::Deduplicates]);
+        let number = store(&mut ledger);
+        send_again(&mut ledger, number);
+        ledger.unavailable_for_long(Some(SOURCE), ledger.now);
+        ledger.answered(number, Outcome::Refused);
+        assert_violates(&ledger, "D1:");
+    }
+}
+
+#[test]
+#[should_panic(expected = "is refused")]
+fn outage_between_two_repeats_does_not_excuse_a_nack() {
+    let mut ledger = ledger_with(&[Feature::Deduplicates]);
+    let number = store(&mut ledger);
+    ledger.repeat(number);
+    ledger.answered(number, Outcome::Confirmed);
+    ledger.unavailable_for_long(Some(SOURCE), ledger.now);
+    ledger.repeat(number);
+    ledger.answered(number, Outcome::Refused);
+}
+
+#[test]
 #[should_panic(expected = "again without the flag")]
 fn end_of_an_uncertain_queue_does_not_excuse_the_repeat_of_a_publish() {
     let mut ledger = ledger_with(&[]);
