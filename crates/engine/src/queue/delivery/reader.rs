@@ -1,8 +1,10 @@
 //! The position from which a consumer reads a stream. Hot path.
 
+use crate::ids::SeqRange;
 use crate::limits::STREAM_SCAN_RECORDS;
 use crate::queue::features::stream::{LEVEL, StreamFilter, StreamOffset};
 use crate::queue::log::Log;
+use crate::queue::ranges::positions;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::slot::Piece;
@@ -14,6 +16,9 @@ use std::ops::Range;
 pub(in crate::queue) struct Reader {
     /// The next position to examine.
     pub(in crate::queue) next: u64,
+    /// Its client has any deliveries below this position from an earlier leader, and they use no
+    /// prefetch. It is 0 in a group, whose members resume with their deliveries.
+    pub(in crate::queue) counted_from: u64,
     /// The records that it has skipped since its last delivery.
     pub(in crate::queue) n_skipped: u64,
     /// Messages that arrived before this time are skipped, up to this position, which was the end
@@ -51,6 +56,12 @@ impl Reader {
 
     pub(in crate::queue) fn next(&self) -> u64 {
         self.next
+    }
+
+    /// Returns how many of the deliveries in `range` count towards its prefetch.
+    pub(in crate::queue) fn n_counted(&self, range: SeqRange) -> u32 {
+        let n_after = positions(range).end.saturating_sub(self.counted_from);
+        u32::try_from(n_after).unwrap_or(u32::MAX).min(range.n)
     }
 
     /// Returns the positions that it has skipped since its last delivery.

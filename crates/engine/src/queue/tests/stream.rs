@@ -212,6 +212,19 @@ fn every_offset_kind_starts_at_the_right_message() {
 }
 
 #[test]
+fn acks_below_the_start_of_a_reader_free_no_prefetch() {
+    let mut bench = Bench::new(PLAIN);
+    bench.publish(0..10);
+    bench.sync();
+    bench.consume(1, 3, StreamOffset::At(3));
+    assert_eq!(bench.take(1), same(3..6));
+    bench.settle(1, 0, 2, Settlement::Ack);
+    assert!(bench.take(1).is_empty());
+    bench.settle(1, 2, 2, Settlement::Ack);
+    assert_eq!(bench.take(1), same(6..7));
+}
+
+#[test]
 fn timestamp_offset_works_on_recovered_chunks() {
     let mut bench = Bench::new(PLAIN);
     for id in 0..300 {

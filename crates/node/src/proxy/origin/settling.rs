@@ -156,12 +156,15 @@ impl SettleForwarder {
             let mut state = proxy.state.lock();
             (!state.earlier.is_empty()).then(|| state.split_earlier(settles))
         });
-        let Some((present, earlier)) = split else {
-            queue.settle(settles, now, fx);
-            return;
-        };
-        settle_earlier((cell, queue), self.peers.me(), &earlier, now, fx);
-        queue.settle(&present, now, fx);
+        match split {
+            // Readers of a stream can hold the same offset from different leaders, so only the
+            // stream can tell which deliveries are its own.
+            Some((present, earlier)) if !queue.is_stream() => {
+                settle_earlier((cell, queue), self.peers.me(), &earlier, now, fx);
+                queue.settle(&present, now, fx);
+            }
+            _ => queue.settle(settles, now, fx),
+        }
     }
 
     /// Applies the annotations for `settles`. On a follower they wait, as the settlements do.

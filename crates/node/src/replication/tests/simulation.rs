@@ -295,6 +295,13 @@ fn repeat_of_a_confirmed_message_may_be_nacked_after_a_long_outage() {
 }
 
 #[test]
+fn stream_readers_with_the_same_offsets_from_different_leaders_leave_no_memory() {
+    let case = "1798966002373:Amqp10,Bodies,ExclusiveQueue,FanoutExchange,MoveLeader,Paging,\
+                ServiceBus,SmallLimits,Stomp,Stream,StreamQueue:15,34,49,68,69,70,103,131,133";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

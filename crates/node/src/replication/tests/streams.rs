@@ -146,6 +146,28 @@ fn local_reader_resumes_at_its_offset_after_a_leader_transfer() {
 }
 
 #[test]
+fn acks_free_prefetch_although_another_reader_holds_the_offsets_from_an_earlier_leader() {
+    let (mut world, queue) = stream(11, &[]);
+    publish(&mut world, queue, 0..50);
+    let new = (world.leader(queue).unwrap() + 1) % 3;
+    let mut holder = Client::new(world.node(new).unwrap(), world.time());
+    let mut spec = holder.spec(PREFETCH);
+    spec.read.from = StreamOffset::First;
+    holder.consume(queue, spec);
+    let mut n_held = 0;
+    world.run_until("the holder's prefetch is used up", |world| {
+        holder.now = world.time();
+        n_held += messages(&holder.take()).len();
+        n_held == usize::from(PREFETCH)
+    });
+    world.move_leader(queue, new);
+    world.run_for(200);
+    assert_eq!(world.leader(queue), Some(new));
+    let mut reader = Reader::new(&world, new, StreamOffset::First);
+    assert_eq!(reader.read_n(&mut world, queue, 50), same(0..50));
+}
+
+#[test]
 fn retention_is_identical_on_all_replicas() {
     let arguments = [
         ("x-max-length-bytes", Value::Long(4_000)),

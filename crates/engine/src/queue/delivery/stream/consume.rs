@@ -51,6 +51,8 @@ impl StreamDelivery {
             }
             reader.is_held = true;
             self.groups.join(&spec, membership, reader.next(), &adopted, now);
+        } else {
+            reader.counted_from = reader.next();
         }
         let consumers = self.consumers.get_or_insert_with(|| {
             Box::new(Consumers::new(

@@ -113,7 +113,8 @@ impl<'a> Readers<'a> {
                 self.source.stats.acked += u64::from(settle.range.n);
             }
             let Some(key) = settle.consumer.and_then(|id| self.consumers.key(id)) else { continue };
-            self.consumers.note_settled(key, settle.range.n);
+            let n = self.consumers.get(key).map_or(0, |it| it.reader.n_counted(settle.range));
+            self.consumers.note_settled(key, n);
             if let Some(consumer) = self.consumers.get_mut(key) {
                 shares_credit |= consumer.spec.channel_credit.is_some();
                 self.source.wake(consumer, fx);
