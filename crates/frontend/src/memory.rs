@@ -26,7 +26,7 @@ use self::line::{Line, Ticket, Usage, Waiter};
 
 pub use self::closes::{CloseCounts, CloseReason};
 pub use self::holders::Holder;
-pub use self::line::Admission;
+pub use self::line::{Admission, StalledPublishes};
 
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
 pub const UNCOUNTED_BYTES_MAX: usize = 32 * 1024;
@@ -200,6 +200,12 @@ impl MemoryBudget {
     #[must_use]
     pub fn pinned_log_bytes(&self) -> usize {
         self.pinned_log_bytes.load(Ordering::SeqCst).min(self.used_for(MemoryUse::Logs))
+    }
+
+    /// Records the publishes that wait for unavailable queues, so that other connections pass them.
+    #[doc(hidden)]
+    pub fn set_stalled_publishes(&self, stalled: StalledPublishes) {
+        self.change_line(|line| line.stalled = stalled);
     }
 
     /// Returns whether one use takes more than the `n`th part of the limit.

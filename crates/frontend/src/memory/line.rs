@@ -2,6 +2,7 @@
 //! Reads have a share in which they pass the others. So has each vhost, and so have all holders
 //! besides the largest together.
 //! A huge reservation has no place in line until it is given a turn.
+//! Nor has a publisher of an unavailable queue while the budget is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,9 +86,10 @@ impl Usage {
 
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
-    /// Waiting does not free pinned logs either, so up to one limit of them is left out.
-    fn allows_overdraft(self) -> bool {
-        let pinned = self.pinned.min(self.limits.total);
+    /// Waiting frees neither pinned logs nor `stalled_bytes`, so up to one limit of them is left
+    /// out.
+    fn allows_overdraft(self, stalled_bytes: usize) -> bool {
+        let pinned = (self.pinned + stalled_bytes).min(self.limits.total);
         let others = self.total.saturating_sub(self.uploads + pinned);
         self.has_room(0) || others <= self.at_rest()
     }
@@ -97,6 +99,15 @@ impl Usage {
     fn ceiling(self) -> usize {
         self.limits.total + self.limits.overdraft + self.limits.overdraft / 4
     }
+}
+
+/// The publishes that wait for unavailable queues.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct StalledPublishes {
+    pub bytes: usize,
+    /// The connections that have sent them.
+    pub publishers: BTreeSet<ConnectionId>,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +127,7 @@ pub(super) struct Line {
     /// Each huge body that has entered memory since that turn began holds a clone.
     pub(super) huge_bodies: Arc<()>,
     pub(super) accounts: Accounts,
+    pub(super) stalled: StalledPublishes,
 }
 
 impl Line {
@@ -194,7 +206,9 @@ impl Line {
     /// Returns the huge reservation that gets the next turn.
     pub(super) fn next_huge(&self, usage: Usage) -> Option<Ticket> {
         let huge = self.waiting.iter().filter(|(ticket, it)| self.lacks_turn(**ticket, it, usage));
-        huge.map(|(ticket, _)| *ticket).min_by_key(|ticket| self.overdrawn != Some(*ticket))
+        huge.filter(|(ticket, it)| !self.must_stand_aside(**ticket, it, usage))
+            .map(|(ticket, _)| *ticket)
+            .min_by_key(|ticket| self.overdrawn != Some(*ticket))
     }
 
     pub(super) fn give_turn(&mut self, usage: Usage) {
@@ -217,10 +231,22 @@ impl Line {
         waiter.held + waiter.more > usage.limits.huge && !has_turn
     }
 
-    /// Returns the waiters that lack room, as opposed to a turn.
+    /// Returns whether a waiter has stalled publishes, and could only use the room that is left
+    /// beside those for the other connections.
+    fn must_stand_aside(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
+        waiter.connection.is_some_and(|it| self.stalled.publishers.contains(&it))
+            && self.overdrawn != Some(ticket)
+            && !usage.allows_overdraft(0)
+    }
+
+    fn has_place(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
+        !self.lacks_turn(ticket, waiter, usage) && !self.must_stand_aside(ticket, waiter, usage)
+    }
+
+    /// Returns the waiters that lack room, as opposed to a turn or an available queue.
     pub(super) fn in_line(&self, usage: Usage) -> impl Iterator<Item = (Ticket, &Waiter)> {
         let all = self.waiting.iter().map(|(ticket, waiter)| (*ticket, waiter));
-        all.filter(move |(ticket, waiter)| !self.lacks_turn(*ticket, waiter, usage))
+        all.filter(move |(ticket, waiter)| self.has_place(*ticket, waiter, usage))
     }
 
     fn note_size(&mut self, ticket: Ticket, bytes: usize) {
@@ -271,7 +297,7 @@ impl Line {
 
     fn decide(&self, ticket: Ticket, usage: Usage) -> Admission {
         let waiter = &self.waiting[&ticket];
-        if self.lacks_turn(ticket, waiter, usage) {
+        if !self.has_place(ticket, waiter, usage) {
             return Admission::Waiting;
         }
         let more = waiter.more;
@@ -284,7 +310,8 @@ impl Line {
             Admission::Waiting
         } else if usage.uploads + more > usage.ceiling() && !waiter.is_within_one_message(usage) {
             if waiter.connection.is_none() { Admission::Waiting } else { Admission::TooLarge }
-        } else if usage.allows_overdraft() || is_overdrawn && usage.total + more <= usage.ceiling()
+        } else if usage.allows_overdraft(self.stalled.bytes)
+            || is_overdrawn && usage.total + more <= usage.ceiling()
         {
             Admission::Granted
         } else {

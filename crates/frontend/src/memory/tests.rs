@@ -114,6 +114,23 @@ fn shrunk_reservation_gives_up_the_overdraft_and_keeps_its_place() {
 }
 
 #[test]
+fn only_other_connections_pass_stalled_publishes() {
+    let budget = budget();
+    let bodies = budget.charge(MemoryUse::Messages, 1200 * KIB);
+    let [mut stalled, mut other] = [1, 2].map(|id| Uploader::new(&budget, id));
+    assert_eq!([stalled.ask(100), other.ask(100)], [Waiting, Waiting]);
+    let publishers = [ConnectionId(1)].into();
+    budget.set_stalled_publishes(StalledPublishes { bytes: bodies.bytes(), publishers });
+    assert!(other.is_woken());
+    assert_eq!([stalled.ask(100), other.ask(100)], [Waiting, Granted]);
+    drop(other);
+    assert!(!stalled.is_woken());
+    drop(bodies);
+    assert!(stalled.is_woken());
+    assert_eq!(stalled.ask(100), Granted);
+}
+
+#[test]
 fn uploads_pass_pinned_logs_one_at_a_time_and_within_a_bound() {
     let budget = budget();
     let mut logs = budget.charge(MemoryUse::Logs, 600 * KIB);

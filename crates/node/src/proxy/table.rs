@@ -16,6 +16,7 @@ use leveret_engine::{
     Amendment, Confirm, ConnectionId, ConsumerId, ConsumerNotice, Effects, Queue, QueueId, Seq,
     SeqRange, Settle, Timestamp,
 };
+use leveret_frontend::memory::StalledPublishes;
 use parking_lot::{Condvar, Mutex, ReentrantMutex, RwLock};
 
 use super::annotations::HeldAnnotations;
@@ -313,6 +314,19 @@ impl ProxyState {
             Service::NoMajority
         } else {
             Service::Full
+        }
+    }
+
+    /// Adds the clients' publishes to `stalled`, if the queue was unavailable at the last review.
+    pub(super) fn add_stalled_publishes(&self, stalled: &mut StalledPublishes) {
+        if self.degraded_since.is_none() {
+            return;
+        }
+        for (connection, producer) in &self.producers {
+            if producer.is_of_client() && !producer.is_done() {
+                stalled.bytes += producer.bytes();
+                stalled.publishers.insert(*connection);
+            }
         }
     }
 

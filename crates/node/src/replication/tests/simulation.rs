@@ -180,6 +180,18 @@ fn log_of_a_queue_without_a_leader_leaves_room_for_other_queues() {
 }
 
 #[test]
+fn publishes_to_an_unavailable_queue_leave_room_for_other_queues() {
+    let case = "1798965001740:Bodies,BoundedByPolicy,ChangePolicy,Crash,Delete,Get,GiveUp,\
+                LoseRaft,MirroredChangingQueue,MoreNodes,NoAck,PageOut,Paging,Priorities,\
+                RaftSnapshots,RejectAll,Requeue,SlowDisk,SmallBudget,SmallLimits,SmallWindow,\
+                StallConnection,UnreplicatedQueue:0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,\
+                19,20,21,22,23,24,25,26,27,28,29,31,32,33,34,35,36,37,38,40,41,42,43,44,46,47,48,\
+                49,50,51,52,53,54,56,57,58,59,60,61,62,63,64,65,66,69,70,71,72,73,74,75,76,77,79,\
+                83,88,102,145";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn stomp_frames_behind_a_large_one_survive_an_alarm() {
     let case = "1798921000691:Alarm,Burst,DirectExchange,LargeMessages,SmallBudget,Stomp,\
                 StreamQueue,TransientMessages:0,5,6";

@@ -7,6 +7,7 @@
 
 use leveret_engine::drops::DropCause;
 use leveret_engine::{QueueId, Timestamp};
+use leveret_frontend::memory::StalledPublishes;
 use leveret_frontend::{Unstored, UnstoredCause};
 
 use super::OriginFailover;
@@ -17,17 +18,20 @@ use crate::state::{Service, Turn};
 impl OriginFailover {
     /// Nacks the publishes, fails the requests and cancels the consumers that have waited too long,
     /// sends the requests that need wait no longer, and repeats the reports of held-up consumers.
-    /// Called at each lease renewal.
+    /// Tells the memory budget which publishes still wait. Called at each lease renewal.
     pub(crate) fn apply_timeouts(&self, now: Timestamp) {
         let mut turn = Turn::new(now);
+        let mut stalled = StalledPublishes::default();
         self.proxies.review_active(|proxy| {
             self.requests.end_if_deleted(proxy, &mut turn);
             let requests = self.open_requests.numbers(proxy.id);
             let has_requests = !requests.is_empty();
             self.review(proxy, requests, &mut turn);
             resend_held_up(&self.peers, proxy);
+            proxy.state.lock().add_stalled_publishes(&mut stalled);
             has_requests || proxy.state.lock().needs_review()
         });
+        self.state.memory().set_stalled_publishes(stalled);
         self.state.finish(&mut turn);
     }
 
