@@ -122,7 +122,7 @@ impl Queue {
     // rabbitmq: seen with 4.3 and 3.10
     pub fn touch(&mut self, now: Timestamp) {
         if !self.log.settings.quorum_consumers {
-            self.last_used = LastUse::at(now);
+            self.last_used.advance(now);
         }
     }
 
@@ -132,8 +132,7 @@ impl Queue {
     /// Also cancels an auto-delete that is held back. Had the queue been deleted at once, the
     /// declare would have created a new one, which waits for its first consumer.
     pub fn renew(&mut self, now: Timestamp) {
-        // A declare that has waited has the time of its arrival.
-        self.last_used = LastUse::at(self.last_used.time().max(now));
+        self.last_used.advance(now);
         if self.log.replica.consumer_wait() == ConsumerWait::None {
             self.delivery.with_work(WorkDelivery::cancel_auto_delete);
         }
@@ -235,7 +234,7 @@ impl Queue {
     /// Ends a pause, and restarts the `x-expires` timer.
     pub fn resume_deliveries(&mut self, now: Timestamp, fx: &mut Effects) {
         self.log.replica.set_paused(false);
-        self.last_used = LastUse::at(now);
+        self.last_used.advance(now);
         self.delivery.serve(&mut self.log, now, fx);
     }
 }

@@ -4,7 +4,6 @@ use super::Queue;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::work::limits::{LengthLimits, n_to_free};
 use crate::queue::effects::Effects;
-use crate::queue::features::last_use::LastUse;
 use crate::queue::log::Log;
 use crate::queue::stats::Amount;
 use crate::settings::{DeadLetterStrategy, EffectiveSettings, Overflow, QueueKind, QueueSettings};
@@ -31,7 +30,7 @@ impl Queue {
         if self.log.carryover.rules() != Some(rules) {
             self.log.carryover.follow(rules);
             // The time for which it was unused must not count against a new `x-expires`.
-            self.last_used = LastUse::at(now);
+            self.last_used.advance(now);
         }
         self.configure(settings, now, fx);
     }

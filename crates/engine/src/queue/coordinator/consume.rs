@@ -11,7 +11,6 @@ use crate::queue::delivery::deliverer::Deliverer::{Stream, Work};
 use crate::queue::delivery::failover::Resumed;
 use crate::queue::delivery::stream::groups::letters::{GroupLetter, GroupLetterAnswer};
 use crate::queue::effects::{Budget, Delivery, Effects};
-use crate::queue::features::last_use::LastUse;
 use crate::queue::lookup::{Lookup, LookupError, Progress};
 use crate::queue::membership::GroupIncident;
 use crate::queue::storage::ops::OpIndex;
@@ -62,7 +61,7 @@ impl Queue {
             Stream(stream) => stream.cancel(&mut self.log, consumer, hand_over, now, fx),
         };
         if was_last {
-            self.last_used = LastUse::at(now);
+            self.last_used.advance(now);
         }
     }
 
@@ -182,7 +181,7 @@ impl Queue {
     /// always returns `None`.
     // rabbitmq: basic.get
     pub fn get(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
-        self.last_used = LastUse::at(now);
+        self.last_used.advance(now);
         match &mut self.delivery {
             Work(work) => work.get(&mut self.log, now, fx),
             Stream(_) => None,
@@ -191,7 +190,7 @@ impl Queue {
 
     /// Like [`Self::get`], but acknowledges the message at once.
     pub fn get_no_ack(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
-        self.last_used = LastUse::at(now);
+        self.last_used.advance(now);
         match &mut self.delivery {
             Work(work) => work.get_no_ack(&mut self.log, now, fx),
             Stream(_) => None,

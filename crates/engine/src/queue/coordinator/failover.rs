@@ -11,7 +11,6 @@ use crate::queue::delivery::failover::{ConsumerWait, Resumed};
 use crate::queue::delivery::work::WorkDelivery;
 use crate::queue::delivery::work::claims::Holder;
 use crate::queue::effects::Effects;
-use crate::queue::features::last_use::LastUse;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::{LogMode, OpIndex, Visibility};
 use crate::time::Timestamp;
@@ -99,7 +98,7 @@ impl Queue {
         if !self.log.replica.become_leader() {
             return;
         }
-        self.last_used = LastUse::at(now);
+        self.last_used.advance(now);
         self.log.review_backlog();
         let keys = self
             .log
@@ -160,7 +159,7 @@ impl Queue {
         }
         if has_changed {
             // Clients that the outage kept away get the whole of `x-expires` to come back.
-            self.last_used = LastUse::at(now);
+            self.last_used.advance(now);
             if let Stream(stream) = &mut self.delivery {
                 stream.wake_all(&mut self.log, fx);
             }

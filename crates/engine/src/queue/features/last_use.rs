@@ -26,6 +26,13 @@ impl LastUse {
         Timestamp(self.0 & !POSTPONED)
     }
 
+    /// Records a use, which never brings the expiry forward. `time` may precede the last use: a
+    /// committed command has the time of its proposal, and a waiting declare that of its arrival.
+    #[inline]
+    pub(in crate::queue) fn advance(&mut self, time: Timestamp) {
+        *self = Self::at(self.time().max(time));
+    }
+
     /// Postpones an expiry that is overdue. It does so once for each use, or a node whose timers
     /// are always late would keep the queue for ever.
     pub(in crate::queue) fn postpone_if_overdue(&mut self, expires_ms: u64, now: Timestamp) {

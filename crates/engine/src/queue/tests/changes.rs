@@ -203,6 +203,28 @@ fn new_expiry_does_not_count_the_time_before_the_change() {
 }
 
 #[test]
+fn change_or_resume_that_commits_late_does_not_undo_a_later_use() {
+    for is_resume in [false, true] {
+        let settings = QueueSettings { expires: Some(5_000), ..classic() };
+        let mut bench = Bench::new(settings.clone());
+        let proposed_at = bench.now;
+        bench.tick(1_000);
+        bench.queue.renew(bench.now);
+        if is_resume {
+            bench.queue.pause_deliveries();
+            bench.queue.resume_deliveries(proposed_at, &mut bench.fx);
+        } else {
+            let rules = BacklogRules { changed_at: proposed_at, ..BacklogRules::default() };
+            bench.queue.follow_change(settings.into(), rules, proposed_at, &mut bench.fx);
+        }
+        bench.tick(4_999);
+        assert!(bench.fx.delete.is_none(), "resume: {is_resume}");
+        bench.tick(1);
+        assert!(bench.fx.delete.is_some(), "resume: {is_resume}");
+    }
+}
+
+#[test]
 fn single_active_consumer_begins_and_ends_under_running_consumers() {
     let mut bench = Bench::new(classic());
     (1..3).for_each(|id| bench.consume(spec(id)));

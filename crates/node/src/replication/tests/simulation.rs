@@ -314,6 +314,14 @@ fn stream_readers_with_the_same_offsets_from_different_leaders_leave_no_memory()
 }
 
 #[test]
+fn slow_change_of_a_queue_does_not_undo_its_renewal() {
+    let case = "1798965007676:Chained,ChangeQueue,CorruptFollower,DirectExchange,ExclusiveQueue,\
+                ExpiresUnused,ForwardedExchange,MirroredAllQueue,MoveLeader,RollingRestart,\
+                SkewClock,SlowLink:2,10,17,19,21,24,26,32,37,40,41,42,47,52,59,67,70";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

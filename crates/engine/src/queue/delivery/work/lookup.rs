@@ -55,7 +55,7 @@ impl WorkDelivery {
             return Ok(Progress::Waiting);
         }
         if !is_peek || is_numbered {
-            *last_used = LastUse::at(now);
+            last_used.advance(now);
         }
         match lookup {
             Lookup::Peek { from, n, session } => {
