@@ -322,6 +322,14 @@ fn slow_change_of_a_queue_does_not_undo_its_renewal() {
 }
 
 #[test]
+fn publisher_of_duplicates_resumes_after_two_page_outs() {
+    let case = "1798965002162:Bodies,Burst,ChangeQueue,ChangeTypes,Deduplicates,ExclusiveQueue,\
+                FanoutExchange,ForwardedExchange,MirroredAllQueue,MirroredChangingQueue,OneNode,\
+                PageOut,Priorities:41,43,49,51,52,53,72,112";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -243,10 +243,9 @@ impl Run {
 
     fn check_memory(&self, machine: usize) {
         let Some(node) = self.scene.world.running(machine) else { return };
-        // Without a limit, only a page-out fault causes memory pressure. Publishers time out of it,
-        // but reads wait for the next memory check, which the server runs ten times per second.
-        let journal = node.state().journal();
-        let awaits_check = journal.pressure().is_behind() && journal.has_throttled_loads();
+        // Without a limit, only a page-out fault causes memory pressure. It throttles publishers
+        // and reads until the next memory check, which the server runs ten times per second.
+        let awaits_check = node.state().journal().pressure().is_behind();
         let limit =
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
