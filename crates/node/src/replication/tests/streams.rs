@@ -152,12 +152,13 @@ fn acks_free_prefetch_although_another_reader_holds_the_offsets_from_an_earlier_
     let new = (world.leader(queue).unwrap() + 1) % 3;
     let mut holder = Client::new(world.node(new).unwrap(), world.time());
     let mut spec = holder.spec(PREFETCH);
-    spec.read.from = StreamOffset::First;
+    spec.read.from = StreamOffset::At(0);
     holder.consume(queue, spec);
     let mut n_held = 0;
     world.run_until("the holder's prefetch is used up", |world| {
         holder.now = world.time();
         n_held += messages(&holder.take()).len();
+        world.pump();
         n_held == usize::from(PREFETCH)
     });
     world.move_leader(queue, new);

@@ -6,7 +6,7 @@ use leveret_cluster::metadata::NodeRole;
 use leveret_engine::{QueueId, Table};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
-use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
+use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse, StalledPublishes};
 
 use super::{text, wait_in_sync};
 use crate::testing::amqp::Amqp;
@@ -158,6 +158,8 @@ fn log_of_an_unavailable_queue_does_not_keep_uploads_waiting() {
     let node = world.node(0).unwrap();
     let memory = node.memory();
     assert!(memory.used_for(MemoryUse::Logs) >= BUDGET_BYTES / 3);
+    // As if the publisher were on another node.
+    memory.set_stalled_publishes(StalledPublishes::default());
     node.set_memory_limits(MemoryLimits::new(memory.used() - 1, BUDGET_BYTES));
     node.commit().checkpoints().set_window(SHARE_BYTES as u64);
     let mut upload = memory.reservation(MemoryUse::Uploads, None);
