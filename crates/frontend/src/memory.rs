@@ -10,6 +10,7 @@
 mod closes;
 mod holders;
 mod line;
+mod stalled;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +27,8 @@ use self::line::{Line, Ticket, Usage, Waiter};
 
 pub use self::closes::{CloseCounts, CloseReason};
 pub use self::holders::Holder;
-pub use self::line::{Admission, StalledPublishes};
+pub use self::line::Admission;
+pub use self::stalled::StalledPublishes;
 
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
 pub const UNCOUNTED_BYTES_MAX: usize = 32 * 1024;

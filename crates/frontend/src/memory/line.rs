@@ -10,8 +10,8 @@ use std::task::Waker;
 
 use leveret_model::ConnectionId;
 
-use super::MemoryLimits;
 use super::holders::{Account, Accounts};
+use super::{MemoryLimits, StalledPublishes};
 
 /// The divisors of the limit that give the bytes which one vhost gets however full the budget is,
 /// and the total of those. Replication can fill a budget on behalf of no vhost.
@@ -101,15 +101,6 @@ impl Usage {
     }
 }
 
-/// The publishes that wait for unavailable queues.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct StalledPublishes {
-    pub bytes: usize,
-    /// The connections that have sent them.
-    pub publishers: BTreeSet<ConnectionId>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Line {
     last_ticket: Ticket,
@@ -163,11 +154,14 @@ impl Line {
 
     /// Returns the waker of a waiter that would get an answer now.
     pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
-        let (first, _) = self.in_line(usage).next()?;
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let first = self.in_line(usage).next().map(|(ticket, _)| ticket);
         let is_decided = |ticket: &Ticket| {
             self.waiting.contains_key(ticket) && self.decide(*ticket, usage) != Admission::Waiting
         };
-        let candidates = [self.overdrawn, self.read, Some(first)].into_iter().flatten();
+        let candidates = [self.overdrawn, self.read, first].into_iter().flatten();
         let decided = candidates.chain(self.turns.iter().copied()).find(is_decided);
         let ticket = decided.or_else(|| self.passing(usage))?;
         Some(self.waiting[&ticket].waker.clone())
@@ -263,7 +257,7 @@ impl Line {
         self.passing_largest(usage, upload_room).or_else(|| self.within_share(usage, upload_room))
     }
 
-    /// Returns a waiter that fits into the share of its vhost.
+    /// Returns a waiter that fits into the share of its vhost, even one that stands aside.
     fn within_share(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
         let share = usage.limits.total / VHOST_SHARE;
         let taken = self.accounts.total_up_to(share);
@@ -272,7 +266,10 @@ impl Line {
             let vhost = waiter.account.as_ref().filter(|it| !self.accounts.is_slow(it));
             waiter.more <= room && vhost.is_some_and(|it| it.bytes() + waiter.more <= share)
         };
-        self.in_line(usage).find(|(_, waiter)| fits(waiter)).map(|(ticket, _)| ticket)
+        let mut waiting = self.waiting.iter();
+        let (ticket, _) =
+            waiting.find(|(ticket, it)| fits(it) && !self.lacks_turn(**ticket, it, usage))?;
+        Some(*ticket)
     }
 
     /// Returns the waiter that may pass the largest holder. The others together get as much as

@@ -120,10 +120,17 @@ fn only_other_connections_pass_stalled_publishes() {
     let [mut stalled, mut other] = [1, 2].map(|id| Uploader::new(&budget, id));
     assert_eq!([stalled.ask(100), other.ask(100)], [Waiting, Waiting]);
     let publishers = [ConnectionId(1)].into();
-    budget.set_stalled_publishes(StalledPublishes { bytes: bodies.bytes(), publishers });
+    budget.set_stalled_publishes(StalledPublishes {
+        bytes: bodies.bytes(),
+        publishers,
+        ..StalledPublishes::default()
+    });
     assert!(other.is_woken());
     assert_eq!([stalled.ask(100), other.ask(100)], [Waiting, Granted]);
     drop(other);
+    let mut small = Uploader::new(&budget, 1);
+    small.reservation.assign(Holder::Vhost("idle"));
+    assert_eq!(small.ask(10), Granted, "its vhost keeps its share");
     assert!(!stalled.is_woken());
     drop(bodies);
     assert!(stalled.is_woken());

@@ -13,7 +13,7 @@ use leveret_engine::{
     Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
 };
 use leveret_frontend::memory::{
-    Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes,
+    Charge, MemoryBudget, MemoryUse, StalledPublishes, UNCOUNTED_BYTES_MAX, untracked_bytes,
 };
 use smallvec::SmallVec;
 
@@ -141,6 +141,14 @@ impl Producer {
 
     pub(super) fn is_of_client(&self) -> bool {
         self.handle.is_some()
+    }
+
+    /// Adds the retained blocks, if they are a client's.
+    pub(super) fn add_to(&self, stalled: &mut StalledPublishes) {
+        let Some(handle) = &self.handle else { return };
+        for pending in &self.sent {
+            stalled.add(handle.id, &pending.block, PUBLISH_OVERHEAD_BYTES);
+        }
     }
 
     /// Returns the size of the retained blocks, in bytes.

@@ -319,14 +319,8 @@ impl ProxyState {
 
     /// Adds the clients' publishes to `stalled`, if the queue was unavailable at the last review.
     pub(super) fn add_stalled_publishes(&self, stalled: &mut StalledPublishes) {
-        if self.degraded_since.is_none() {
-            return;
-        }
-        for (connection, producer) in &self.producers {
-            if producer.is_of_client() && !producer.is_done() {
-                stalled.bytes += producer.bytes();
-                stalled.publishers.insert(*connection);
-            }
+        if self.degraded_since.is_some() {
+            self.producers.values().for_each(|producer| producer.add_to(stalled));
         }
     }
 

@@ -5,8 +5,8 @@
 //! too many unconfirmed bytes is not read, and a client blocks on its request. Consumers are
 //! cancelled after the same time, before the leader gives up on them.
 
+use leveret_engine::Timestamp;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{QueueId, Timestamp};
 use leveret_frontend::memory::StalledPublishes;
 use leveret_frontend::{Unstored, UnstoredCause};
 

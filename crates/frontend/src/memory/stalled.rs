@@ -1,0 +1,31 @@
+//! Measures the publishes that wait for unavailable queues.
+
+use std::collections::BTreeSet;
+
+use leveret_model::{Block, ConnectionId};
+
+use super::{UNCOUNTED_BYTES_MAX, untracked_bytes};
+
+/// The publishes that wait for unavailable queues.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct StalledPublishes {
+    /// Their size in the budget.
+    pub(super) bytes: usize,
+    pub(super) publishers: BTreeSet<ConnectionId>,
+    /// The addresses of their large bodies, which count once however many queues share them.
+    pub(super) bodies: BTreeSet<usize>,
+}
+
+impl StalledPublishes {
+    /// Adds a block, for which the budget counts `overhead_bytes` besides its messages.
+    pub fn add(&mut self, publisher: ConnectionId, block: &Block, overhead_bytes: usize) {
+        self.publishers.insert(publisher);
+        self.bytes += untracked_bytes(block) + overhead_bytes;
+        for body in block.shared_bodies() {
+            if body.len() > UNCOUNTED_BYTES_MAX && self.bodies.insert(body.as_ptr().addr()) {
+                self.bytes += body.len();
+            }
+        }
+    }
+}
