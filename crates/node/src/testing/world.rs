@@ -116,6 +116,8 @@ struct Process {
     node: Arc<Node>,
     consensus: Arc<SimConsensus>,
     long_lease: Cell<LongLease>,
+    /// The end of the latest lease that Raft has granted, which may still be on its way.
+    granted_until: Cell<u64>,
     /// The number of Raft entries that the process has applied.
     n_applied: usize,
     writer: Writer,
@@ -496,6 +498,7 @@ impl World {
             node,
             consensus,
             long_lease: Cell::default(),
+            granted_until: Cell::default(),
             n_applied,
             writer: Writer::default(),
             tick_at: u64::MAX,

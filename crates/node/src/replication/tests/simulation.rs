@@ -330,6 +330,18 @@ fn publisher_of_duplicates_resumes_after_two_page_outs() {
 }
 
 #[test]
+fn declare_waits_for_a_node_whose_lease_is_on_its_way() {
+    let case = "1798968001079:ChangeMembers,ChangePolicy,DeduplicationExchange,Delete,DistantNode,\
+                ExclusiveQueue,Isolate,LoseRaft,MessageTtls,MoreNodes,MoveLeader,OneWayPartition,\
+                Pause,Purge,RaftSnapshots,Repeat,ReplaceNode,Requeue,ResetConnection,Restart,\
+                Shutdown,SkewClock,SmallWindow,StrandQueue,WipeDisk,Witness:0,1,2,3,4,5,6,7,8,9,\
+                10,11,12,13,14,15,16,17,18,19,20,21,23,26,27,28,29,30,31,33,34,35,36,37,38,39,40,\
+                42,43,44,45,46,47,48,49,52,53,54,55,56,57,58,59,60,61,62,63,64,65,67,68,69,70,71,\
+                73,74,75,76,77,79,80,81,82,83,84,85,86,87,88,89,90,91,92,93,96,98,99";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -9,7 +9,7 @@ use leveret_cluster::bugs::Regression;
 use leveret_cluster::limits::Limits;
 use leveret_engine::QueueId;
 
-use super::{Event, Scheduled, World};
+use super::{Event, Machine, Scheduled, World};
 use crate::testing::network::{Impairment, Traffic};
 
 /// A connection takes no more frames while its earlier ones need this long to arrive, in
@@ -93,14 +93,22 @@ impl World {
         Regression::FullLinkResets.is_planted() && bytes > 32 * Limits::get().link_bytes
     }
 
-    /// Passes on the results of topology changes that every node with a lease has applied, and
+    /// Returns whether a machine has a lease, or is live and has one on its way. That one covers
+    /// only the entries before its grant.
+    fn may_serve(&self, machine: &Machine) -> bool {
+        let Some(process) = &machine.process else { return false };
+        self.time() < process.node.state().lease_until()
+            || self.now < process.granted_until.get() && self.metadata().is_live(machine.id)
+    }
+
+    /// Passes on the results of topology changes that every node that may serve has applied, and
     /// arranges another look at results and connections that have to wait.
     pub(super) fn resume_waiting(&mut self, of: usize) {
         let Some(process) = self.machines[of].process.as_ref() else { return };
         let n_applied = || {
-            let all = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-            let serving = all.filter(|it| self.time() < it.node.state().lease_until());
-            serving.map(|it| it.n_applied).min().unwrap_or(usize::MAX)
+            let serving = self.machines.iter().filter(|machine| self.may_serve(machine));
+            let processes = serving.filter_map(|machine| machine.process.as_ref());
+            processes.map(|it| it.n_applied).min().unwrap_or(usize::MAX)
         };
         let has_results = process.consensus.release_results(n_applied);
         let full = (0..self.len()).filter(|to| !self.has_room(of, *to));

@@ -110,6 +110,7 @@ impl World {
                     if is_long {
                         self.controller.note_long_lease(machine.id, now);
                     }
+                    process.granted_until.set(self.now + LEASE_MS);
                     let grant = Grant { generation: machine.generation, sent_at, is_long };
                     match self.raft_call_ms(of) {
                         0 => self.renew_lease(of, grant),
