@@ -136,7 +136,7 @@ impl QueueMemory {
         journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
         let credit = self.state.memory_credit();
         if room >= 0 && (!budget.is_exhausted() || self.is_at_rest(large_bytes.min(pageable))) {
-            credit.grant_all();
+            credit.grant();
         }
         credit.wake();
         if used > target {

@@ -13,7 +13,6 @@ mod line;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,8 +52,8 @@ pub(crate) struct MemoryCredit {
     line: Mutex<CreditLine>,
     /// Whether a producer is in that line. Written under its lock.
     has_waiters: AtomicBool,
-    /// The members that wait for this node's grant.
-    requests: Mutex<BTreeSet<NodeId>>,
+    /// The members that wait for this node's grant, oldest first.
+    requests: Mutex<Vec<NodeId>>,
 }
 
 impl MemoryCredit {
@@ -164,16 +163,25 @@ impl MemoryCredit {
 
     /// Handles a request for a grant. Without room, a later memory check answers it.
     pub(crate) fn note_request(&self, from: NodeId) {
-        self.requests.lock().insert(from);
+        let mut requests = self.requests.lock();
+        if !requests.contains(&from) {
+            requests.push(from);
+        }
+        drop(requests);
         if !self.memory.is_exhausted() && !self.journal.pressure().is_overrun() {
-            self.grant_all();
+            self.grant();
         }
     }
 
-    /// Answers all requests.
-    pub(crate) fn grant_all(&self) {
-        let requests = std::mem::take(&mut *self.requests.lock());
-        for node in requests {
+    /// Answers all requests, or only the oldest while a huge message is in memory. Each member may
+    /// be waiting to pass that message on, and any credit admits it.
+    pub(crate) fn grant(&self) {
+        let has_huge = self.memory.has_huge();
+        let mut requests = self.requests.lock();
+        let n = if has_huge { requests.len().min(1) } else { requests.len() };
+        let granted = Vec::from_iter(requests.drain(..n));
+        drop(requests);
+        for node in granted {
             if node == self.peers.me() {
                 self.note_grant(node);
             } else {

@@ -268,6 +268,14 @@ fn next_huge_message_waits_while_another_node_forwards_one() {
 }
 
 #[test]
+fn huge_letter_and_the_rest_of_its_fan_out_get_credit_in_turn() {
+    let case = "1798968001730:Burst,DeadLettersRefused,DirectExchange,ExclusiveQueue,\
+                FanoutExchange,LargeMessages,MirroredAllQueue,MirroredChangingQueue,Paging,Refuses,\
+                ServiceBus,SmallBudget,SmallWindow,Stream,StreamQueue,UnreplicatedQueue:29,65";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn declares_after_a_failover_send_no_publishes_without_credit() {
     let case = "1798964000355:Alarm,Bodies,GiveUp,LargeMessages,MirroredAllQueue,OneWayPartition,\
                 Paging,Pause,RejectAll,SkewClock,SlowFsyncs,SmallBudget,SmallWindow:\

@@ -1,9 +1,11 @@
 //! Tests of the accounts and of the order of their waiters.
 
 use leveret_engine::ConnectionId;
+use leveret_frontend::memory::MemoryLimits;
 
 use super::account::{ARRIVED_MS, STALLED_MS};
 use super::*;
+use crate::testing::World;
 
 const SHARE: usize = 800;
 
@@ -98,4 +100,21 @@ fn earlier_waiter_keeps_its_credit_unless_its_member_has_stalled() {
     assert_eq!(origin.next(), Some(producer(2, 2)));
     assert_eq!(origin.next(), Some(producer(1, 1)), "the member may have left the ISR");
     assert_eq!(origin.next(), None);
+}
+
+#[test]
+fn member_with_a_huge_message_grants_only_the_oldest_request() {
+    let world = World::new(3, 1);
+    let node = world.node(0).unwrap();
+    node.memory().set_limits(MemoryLimits { total: 1 << 19, overdraft: 1 << 20, huge: 1 << 18 });
+    let body = node.memory().track(vec![0; 1 << 20].into());
+    let credit = node.state().memory_credit();
+    for from in [3, 2, 3, 1] {
+        credit.note_request(NodeId(from));
+    }
+    credit.grant();
+    assert_eq!(*credit.requests.lock(), [NodeId(2), NodeId(1)]);
+    drop(body);
+    credit.grant();
+    assert!(credit.requests.lock().is_empty());
 }
