@@ -2,7 +2,7 @@
 //! conditional `queue.delete`.
 //!
 //! The leader decides under the queue's lock by setting `QueueCell::deleting`. From then on the
-//! queue accepts no consumer and answers no declare. The topology marks it as deleting, so that
+//! queue accepts no new consumer and answers no declare. The topology marks it as deleting, so that
 //! nothing is routed or bound to it. A declare of its name completes the deletion first, and then
 //! creates a new queue.
 

@@ -135,10 +135,11 @@ impl ConsumerHandler {
         self.roll_call.start_roll_call_if_elected(queue, now);
         self.roll_call.hold_for_roster(&cell, from, turn);
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            if let Err(error) = cell.check_not_deleting(queue) {
+            let is_new = resumed.is_none() && consumers.queue_of(id).is_none();
+            // A decided deletion may still be aborted, so existing consumers stay until it applies.
+            if is_new && let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));
             }
-            let is_new = resumed.is_none() && consumers.queue_of(id).is_none();
             if is_new && self.roll_call.defers_consumers(cell.id) {
                 // The origin is notified once the existing consumers have resumed.
                 return self.waiting.add(cell.id, from);

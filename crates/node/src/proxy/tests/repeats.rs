@@ -4,7 +4,8 @@ use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::{Delivery, QueueId};
+use leveret_engine::view::DeleteConditions;
+use leveret_engine::{BrokerError, Delivery, QueueId};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
@@ -70,6 +71,31 @@ fn a_refused_conditional_delete_stays_refused() {
     repeat_requests(&cluster, queue);
     assert!(matches!(client.answer(), Answer::Deleted(Err(_))));
     assert!(cluster.node(1).find_queue("/", "q").is_ok());
+}
+
+#[test]
+fn a_decided_deletion_refuses_only_new_consumers() {
+    let (cluster, queue) = cluster();
+    let mut client = cluster.client(2);
+    let spec = client.spec(0);
+    client.consume(queue, spec);
+    cluster.flow();
+    assert_eq!(bodies(&client.take()), ["a", "b"]);
+    let meta = cluster.node(1).find_queue("/", "q").unwrap();
+    cluster.node(1).decide_delete_if(&meta, DeleteConditions { if_unused: false, if_empty: true });
+    repeat_requests(&cluster, queue);
+
+    let mut late = cluster.client(2);
+    let spec = late.spec(0);
+    late.consume(queue, spec);
+    cluster.flow();
+    assert!(matches!(late.answer(), Answer::Consuming(Err(BrokerError::NotFound(_)))));
+
+    cluster.node(1).abort_deletion(queue, NOW);
+    cluster.client(1).publish(queue, &["c"]);
+    cluster.flow();
+    assert_eq!(bodies(&client.take()), ["c"]);
+    assert!(client.cancelled.is_empty());
 }
 
 #[test]

@@ -350,6 +350,13 @@ fn declare_waits_for_a_node_whose_lease_is_on_its_way() {
 }
 
 #[test]
+fn consumer_resumes_behind_a_conditional_delete() {
+    let case = "1798968003299:Delete,DirectExchange,FanoutExchange,MirroredTwoQueue,MoveLeader,\
+                PageOut,Purge,RejectAll:9,10,11,98,100,107,116,120,127,128,129,133,138,139,142,144";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();
