@@ -357,6 +357,15 @@ fn consumer_resumes_behind_a_conditional_delete() {
 }
 
 #[test]
+fn retry_without_x_death_passes_a_chain_below_level_4() {
+    let case = "1798968006083:Chained,Devices,ExclusiveQueue,Expiry,FanoutExchange,\
+                ForwardedExchange,FromLevel3,LevelRise,MirroredChangingQueue,Numbered,QuorumQueue,\
+                Retry,ShortTurns,SmallLimits,Stream,StreamQueue,Unbind,UnreplicatedQueue:\
+                0,1,2,3,5,7,11,15,16,18,37";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

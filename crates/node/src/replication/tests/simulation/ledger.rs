@@ -737,6 +737,10 @@ impl Ledger {
         }
     }
 
+    pub(super) fn is_at_level_4(&self) -> bool {
+        self.first_at_level_4 <= self.messages.len()
+    }
+
     /// All nodes know of feature level 4, so the lower levels excuse no later message.
     pub(super) fn level_4_reached(&mut self) {
         self.first_at_level_4 = self.first_at_level_4.min(self.messages.len());

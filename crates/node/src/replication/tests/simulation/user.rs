@@ -109,6 +109,10 @@ impl User {
         if self.can_publish() && scene.plan.shared_queues().contains(&source) {
             let mut headers = letter.headers.clone();
             headers.0.retain(|(name, _)| name.contains("-death"));
+            // Below level 4, this header would make the next queue of a chain look like a cycle.
+            if scene.plan.next(source).is_some() && !scene.ledger.is_at_level_4() {
+                headers.0.retain(|(name, _)| name != "x-death");
+            }
             self.publishing.publish(&mut self.line, Target::Queue(source), headers, scene);
             self.end_transaction(true, scene);
             self.consuming.ack_dead_letter(&mut self.line, scene);
