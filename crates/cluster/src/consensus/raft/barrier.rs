@@ -43,11 +43,8 @@ impl ApplyBarrier {
 
     /// Delivers the results once all serving nodes have applied the log as far as this node has.
     pub(super) fn release_when_applied(self, network: &Network, me: u64) {
-        let peers = self.shared.with_metadata(|metadata| {
-            metadata.nodes().map(|(id, _)| id).filter(|id| id.0 != me).collect::<Vec<_>>()
-        });
-        let mut serving = peers.unwrap_or_default();
-        serving.retain(|node| self.shared.may_serve(*node, BARRIER_TIMEOUT));
+        let mut serving = self.shared.serving_nodes(BARRIER_TIMEOUT);
+        serving.remove(&NodeId(me));
         if serving.is_empty() || self.results.is_empty() {
             return;
         }

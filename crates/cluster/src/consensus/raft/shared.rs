@@ -2,7 +2,7 @@
 //! afterwards the node's [`StateMachine`] does. A restart rebuilds it from the snapshot and the
 //! log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -178,7 +178,11 @@ impl Shared {
     pub(super) fn take_state(&self) -> Option<RaftState> {
         let mut target = self.target.lock();
         match std::mem::replace(&mut *target, Target::Unattached) {
-            Target::Replaying(state) => Some(*state),
+            Target::Replaying(state) => {
+                // Replay makes old fences look recent, and a forgotten node never responds.
+                self.fenced.lock().retain(|node, _| !state.metadata.is_forgotten(*node));
+                Some(*state)
+            }
             other => {
                 *target = other;
                 None
@@ -327,14 +331,37 @@ impl Shared {
         use ClusterCommand::Fence;
         for stamped in batch.changes() {
             if let StoredChange::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "leases expire by the local monotonic clock"
-                )]
-                let now = Instant::now();
-                self.fenced.lock().insert(node, now);
+                self.note_fence(node);
             }
         }
+    }
+
+    /// Counts the nodes that are down or newly forgotten in a snapshot as just fenced, because it
+    /// does not say when they were. One that was down before may have been up in between.
+    fn record_skipped_fences(&self, snapshot: &Metadata) {
+        let was_added = |id: &NodeId| snapshot.node(*id).is_some() || snapshot.is_forgotten(*id);
+        for node in (1..).map(NodeId).take_while(was_added) {
+            let was_forgotten = self.with_metadata(|it| it.is_forgotten(node)) == Some(true);
+            if !snapshot.is_live(node) && !was_forgotten {
+                self.note_fence(node);
+            }
+        }
+    }
+
+    fn note_fence(&self, node: NodeId) {
+        #[expect(clippy::disallowed_methods, reason = "leases expire by the local monotonic clock")]
+        let now = Instant::now();
+        self.fenced.lock().insert(node, now);
+    }
+
+    /// Returns the nodes for which [`Shared::may_serve`] holds, including forgotten ones.
+    pub(super) fn serving_nodes(&self, lease: Duration) -> BTreeSet<NodeId> {
+        let members =
+            self.with_metadata(|it| it.nodes().map(|(id, _)| id).collect::<BTreeSet<_>>());
+        let mut nodes = members.unwrap_or_default();
+        nodes.extend(self.fenced.lock().keys().copied());
+        nodes.retain(|node| self.may_serve(*node, lease));
+        nodes
     }
 
     /// Returns whether `node` may be serving clients: it is live, or it was fenced less than
@@ -447,6 +474,7 @@ impl Shared {
         let SnapshotExtras { metadata, applied } = extras;
         watermarks.into_iter().for_each(|(node, last)| self.watermarks.record(node, last));
         if let Some(machine) = self.machine() {
+            self.record_skipped_fences(&metadata);
             let now = Timestamp(self.last_at.load(Ordering::Relaxed));
             machine
                 .install_commands(&metadata, &|visit| visit_rehearsed(commands.clone(), visit), now)

@@ -1,5 +1,6 @@
 //! Single-node Raft: durability, results and shutdown.
 
+mod barrier;
 mod copies;
 mod forms;
 mod group;
