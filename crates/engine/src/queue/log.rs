@@ -69,6 +69,11 @@ pub struct Log {
 
 /// Follows the messages of a log. Calls are static, so an empty method costs nothing.
 pub(super) trait Observer {
+    /// Whether a message that returns must precede the later ones of its group.
+    fn orders_returns(&self) -> bool {
+        false
+    }
+
     /// The leader is about to append messages, the first of them at `first`.
     fn on_append(&mut self, first: Seq, now: Timestamp);
 

@@ -23,6 +23,10 @@ pub(in crate::queue) enum Deliverer {
 }
 
 impl Observer for Deliverer {
+    fn orders_returns(&self) -> bool {
+        self.groups().is_some_and(|groups| groups.is_enabled())
+    }
+
     fn on_append(&mut self, first: Seq, now: Timestamp) {
         match self {
             Self::Work(work) => work.backlog.on_append(first, now),

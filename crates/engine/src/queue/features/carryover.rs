@@ -3,6 +3,7 @@
 //! Stored messages are never rewritten. Their expiry is computed again whenever they come into
 //! memory, and they stay in the priority level that they were published to.
 
+use crate::queue::features::parked::Parked;
 use crate::queue::stats::QueueStats;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
@@ -52,9 +53,13 @@ impl Carryover {
     pub(in crate::queue) fn level_settings(
         &mut self,
         messages: &Messages,
+        parked: &Parked,
+        orders_returns: bool,
     ) -> Option<QueueSettings> {
         let state = self.0.as_mut().filter(|state| state.keeps_classic_levels)?;
-        state.keeps_classic_levels = messages.ready().n > 0;
+        // These can become ready again, in the level that they have.
+        let outstanding = messages.unacked() + messages.in_flight() + parked.delayed();
+        state.keeps_classic_levels = messages.ready().n > 0 || orders_returns && outstanding.n > 0;
         if !state.keeps_classic_levels {
             return None;
         }

@@ -48,7 +48,8 @@ impl Log {
         observer: &mut impl Observer,
     ) {
         let any_persistent = block.any_persistent();
-        let classic = self.carryover.level_settings(&self.messages);
+        let classic =
+            self.carryover.level_settings(&self.messages, &self.parked, observer.orders_returns());
         let settings = classic.as_ref().unwrap_or(&self.settings);
         if let Some(priority) = priorities::common_level(&block, settings) {
             self.append(priority, block, now, fx, observer);

@@ -1,14 +1,16 @@
 //! A queue whose type or arguments an operator changes in place.
 
 use super::disk::{Disk, load_all};
-use super::support::{Bench, Draft, dead_letter, queue, spec};
+use super::support::{Bench, Draft, GROUP_HEADER, dead_letter, grouped_by, queue, spec};
 use crate::block::Block;
 use crate::queue::Settlement;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::PublishBatch;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::record::{Body, NewRecord};
-use crate::settings::{DeadLetterStrategy, Overflow, QueueKind, QueueSettings};
+use crate::settings::{
+    DeadLetterStrategy, DelayedRetry, Overflow, QueueKind, QueueSettings, RetryKind,
+};
 use leveret_model::queue_meta::history::BacklogRules;
 use leveret_model::view::changes::ConflictKind;
 
@@ -90,6 +92,23 @@ fn later_messages_of_a_quorum_queue_do_not_overtake_its_classic_backlog() {
         bench.publish_drafts(&[urgent(8)]);
         assert_eq!(drain(&mut bench), [8, 7]);
     }
+}
+
+#[test]
+fn delayed_classic_message_stays_first_in_its_group_in_a_quorum_queue() {
+    let grouped = |id| Draft { id, group: Some(b'a'), ..Draft::default() };
+    let retry = DelayedRetry { kind: RetryKind::All, min: 100, max: 100, multiplier: 0, jitter: 0 };
+    let mut bench = Bench::new(classic());
+    bench.publish_drafts(&[grouped(1)]);
+    change(&mut bench, QueueSettings { delayed_retry: Some(Box::new(retry)), ..quorum() });
+    bench.queue.set_extensions(&grouped_by(Some(GROUP_HEADER)), bench.now, &mut bench.fx);
+    bench.consume(spec(1));
+    assert_eq!(bench.take_numbers(1), [1]);
+    bench.settle(1, 0, 1, Settlement::Requeue);
+    assert_eq!(bench.queue.counts().delayed, 1);
+    bench.publish_drafts(&[grouped(2)]);
+    bench.tick(100);
+    assert_eq!(bench.take_numbers(1), [-1]);
 }
 
 #[test]

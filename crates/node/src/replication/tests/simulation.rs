@@ -366,6 +366,14 @@ fn retry_without_x_death_passes_a_chain_below_level_4() {
 }
 
 #[test]
+fn message_that_is_unacked_at_a_change_of_type_stays_first_in_its_group() {
+    let case = "1798969000926:ChangeQueue,ChangeTypes,DeduplicationExchange,DirectExchange,\
+                ExclusiveQueue,MessageGroups,MirroredAllQueue,MirroredChangingQueue,\
+                UnreplicatedQueue,Workers:9,10,20,43,47,48";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

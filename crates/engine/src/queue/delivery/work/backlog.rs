@@ -40,6 +40,11 @@ pub(in crate::queue) struct Backlog {
 
 impl Observer for Backlog {
     #[inline]
+    fn orders_returns(&self) -> bool {
+        self.has_groups()
+    }
+
+    #[inline]
     fn on_append(&mut self, first: Seq, now: Timestamp) {
         if !self.is_of_stream {
             self.latency.on_published(first, now);
