@@ -232,6 +232,9 @@ impl NodeBroker<'_, '_> {
 
     /// Like [`Self::declare`], after this connection's earlier publishes to the queue.
     fn declare_in_order(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
+        if self.handle.unconfirmed.is_empty() {
+            return self.declare(channel, declare);
+        }
         let topology = self.services.state.topology().read();
         let existing = topology.queue(&declare.vhost, &declare.name).map(|queue| queue.id);
         drop(topology);

@@ -70,3 +70,37 @@ impl LogMemory {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::ids::{Epoch, Position};
+    use leveret_cluster::replication::{Entry, OpBytes, Payload, WriteTicket};
+
+    use super::*;
+
+    #[test]
+    fn ops_of_any_size_count_until_they_are_compacted_or_truncated() {
+        let entries = [1 << 20, 10, 2 << 20, 4 << 20].map(|len| {
+            let op = OpBytes { origin: None, bytes: vec![0; len].into() };
+            Entry { epoch: Epoch(1), payload: Payload::Op(op) }
+        });
+        let mut log = OpLog::recovered(Position::default(), entries.to_vec());
+        let memory = Arc::<MemoryBudget>::default();
+        let mut counted = LogMemory::default();
+        counted.note_writes(&[], &log, &memory);
+        assert_eq!(memory.used_for(MemoryUse::Logs), (7 << 20) + 10);
+
+        log.compact(OpIndex(2));
+        counted.note_compaction(OpIndex(2), &log);
+        log.truncate(OpIndex(4));
+        let what = WriteKind::Truncate { first: OpIndex(4) };
+        counted.note_writes(&[Write { ticket: WriteTicket(1), what }], &log, &memory);
+        assert_eq!(memory.used_for(MemoryUse::Logs), 2 << 20);
+        assert_eq!(counted.last_compaction(), None);
+
+        log.compact(OpIndex(3));
+        counted.note_compaction(OpIndex(3), &log);
+        assert_eq!(memory.used_for(MemoryUse::Logs), 0);
+        assert!(counted.memory().is_none());
+    }
+}
