@@ -217,13 +217,15 @@ impl StateMachine for MetadataApplier {
         let _applying = self.backlog.lock();
         let mut metadata_changes = MetadataChanges::default();
         let mut verified = Ok(());
+        let down = metadata.recently_down_or_forgotten(&self.peers.metadata());
         self.changes.change_quietly(now, |topology| {
             metadata_changes = self.peers.replace(metadata);
             let steps = install_snapshot(topology, commands);
             verified = verify_snapshot(topology, commands);
             self.deletions.abort_superseded(topology);
-            let repairs =
-                self.transient.with_transients(topology, now, |update| update.restored(&steps));
+            let repairs = self
+                .transient
+                .with_transients(topology, now, |update| update.restored(&steps, &down));
             steps.into_iter().flat_map(|(_, applied)| applied.changes).chain(repairs).collect()
         });
         verified?;

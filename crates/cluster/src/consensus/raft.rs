@@ -265,6 +265,12 @@ impl RaftConsensus {
         }
     }
 
+    /// Waits until a node that is down can serve no client. Returns `false` if it is live.
+    #[doc(hidden)]
+    pub async fn await_lease_end(&self, node: NodeId) -> bool {
+        barrier::await_lease_end(&self.shared, node).await
+    }
+
     /// Starts to transfer Raft leadership to `to`. Nothing changes if that node is unreachable.
     pub fn transfer_leader(&self, to: NodeId) {
         self.proposals.transfer_leader(to);

@@ -20,6 +20,26 @@ enum Disk {
 }
 
 impl Metadata {
+    /// Returns the members that are down and may still hold a lease, for a node that has not seen
+    /// when they were fenced. A node is replaced or forgotten only after its lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recently_down(&self) -> Vec<NodeId> {
+        let may_hold_lease = |it: &NodeInfo| !it.is_live() && !it.replaced && it.store.is_some();
+        self.nodes().filter(|(_, it)| may_hold_lease(it)).map(|(id, _)| id).collect()
+    }
+
+    /// Like [`Metadata::recently_down`], with the nodes that were forgotten since `earlier`. A node
+    /// that leaves, or that an older release forgets, may still hold a lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recently_down_or_forgotten(&self, earlier: &Self) -> Vec<NodeId> {
+        let added = (1..=self.last_node.0).map(NodeId);
+        let mut nodes = self.recently_down();
+        nodes.extend(added.filter(|id| self.is_forgotten(*id) && !earlier.is_forgotten(*id)));
+        nodes
+    }
+
     pub(super) fn add_node(
         &mut self,
         name: &Arc<str>,

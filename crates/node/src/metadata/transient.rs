@@ -152,10 +152,10 @@ impl RegistryUpdate<'_> {
     /// Records a committed cluster command. Returns whether it fenced this node.
     pub(super) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
         self.advance(Registry::count_command);
-        if let ClusterCommand::Fence { node, incarnation, lease_over: false } = *command
+        if let ClusterCommand::Fence { node, lease_over: false, .. } = *command
             && self.sync.peers.with_metadata(|all| is_fenced(all, node))
         {
-            self.state.expected.note_early_fence(incarnation, self.now);
+            self.state.expected.note_early_fence(node, self.now);
         }
         if let ClusterCommand::Fence { node, .. } = *command {
             self.outrank_queues_of(node);
@@ -191,8 +191,8 @@ impl RegistryUpdate<'_> {
     }
 
     /// Records the `steps` that installed a Raft snapshot. Resynchronizes with the peers, because
-    /// the skipped entries may have fenced this node.
-    pub(super) fn restored(&mut self, steps: &[(TopologyCommand, Applied)]) {
+    /// the skipped entries may have fenced this node, or those that are `down`.
+    pub(super) fn restored(&mut self, steps: &[(TopologyCommand, Applied)], down: &[NodeId]) {
         self.advance(Registry::count_command);
         for (command, applied) in steps {
             self.state.registry.record_committed(self.topology, (command, false), applied);
@@ -200,8 +200,19 @@ impl RegistryUpdate<'_> {
         }
         self.state.is_restored = true;
         self.resync();
-        self.follow_metadata();
+        self.follow_unseen_entries(down);
         self.resend_all();
+    }
+
+    /// Follows the metadata of a start or a snapshot, whose `down` nodes may still hold a lease.
+    fn follow_unseen_entries(&mut self, down: &[NodeId]) {
+        for &node in down {
+            if self.sync.peers.with_metadata(|all| is_fenced(all, node)) {
+                self.state.expected.note_unseen_fence(node);
+            }
+        }
+        self.follow_metadata();
+        self.sync.update_expected(self.state);
     }
 
     /// Records that the Raft log is applied up to the end of entry `index`.
@@ -325,7 +336,8 @@ impl TransientSync {
     pub(crate) fn open_transients(&self, now: Timestamp) {
         let Some(me) = self.peers.membership() else { return };
         self.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
-        self.change_transients(now, |update| update.follow_metadata());
+        let down = self.peers.metadata().recently_down();
+        self.change_transients(now, |update| update.follow_unseen_entries(&down));
     }
 
     /// Runs `work` on the registry and reconciles the routing table, which the caller has locked.

@@ -90,6 +90,8 @@ async fn replace(
     match control.node.with_metadata(|metadata| replacement(metadata, &name)) {
         None => {}
         Some(Replacement::Rename { node, address, n_queues }) => {
+            // A starting node does not wait for a replaced one. `Replace` ignores a live node.
+            control.consensus.await_lease_end(node).await;
             let lost = format!("{name}-lost-{node}");
             let rename = ClusterCommand::SetIdentity { node, name: lost.as_str().into(), address };
             control.decide(rename).await?;

@@ -326,6 +326,10 @@ impl ClusterControl {
             return reject(describe_refusal(&self.node, &MetadataError::NodeIsUp(node)));
         }
         self.require_voters_for_removal(node).await?;
+        // A starting node does not wait for a forgotten one.
+        if !self.consensus.await_lease_end(node).await {
+            return reject(describe_refusal(&self.node, &MetadataError::NodeIsUp(node)));
+        }
         self.decide(ClusterCommand::Forget { node }).await.map(drop)
     }
 

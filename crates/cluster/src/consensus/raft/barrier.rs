@@ -17,7 +17,7 @@ use super::proposals::Proposals;
 use super::shared::Shared;
 use crate::consensus::{ProposalCallback, TopologyOutcome};
 use crate::ids::NodeId;
-use crate::liveness::LEASE_OVER_MS;
+use crate::liveness::{HEARTBEAT_MS, LEASE_AFTER_FENCE_MS, LEASE_OVER_MS};
 
 /// The delay before a failed request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -69,6 +69,22 @@ impl Drop for ApplyBarrier {
             self.proposals.finish(machine.as_ref(), outcome, at, done);
         }
     }
+}
+
+/// Waits until the lease from before the fencing of `node` is over. Returns `false` if it is live.
+pub(super) async fn await_lease_end(shared: &Shared, node: NodeId) -> bool {
+    let is_live = || shared.with_metadata(|it| it.is_live(node)) == Some(true);
+    if is_live() {
+        // The fence may be committed, but not applied here yet.
+        sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+    }
+    while shared.may_serve(node, Duration::from_millis(LEASE_AFTER_FENCE_MS)) {
+        if is_live() {
+            return false;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    true
 }
 
 /// Waits until `node` has applied the log up to `upto`, or is fenced and its lease has expired.

@@ -179,8 +179,9 @@ impl Shared {
         let mut target = self.target.lock();
         match std::mem::replace(&mut *target, Target::Unattached) {
             Target::Replaying(state) => {
-                // Replay makes old fences look recent, and a forgotten node never responds.
-                self.fenced.lock().retain(|node, _| !state.metadata.is_forgotten(*node));
+                // Replay makes old fences look recent.
+                let recent = state.metadata.recently_down();
+                self.fenced.lock().retain(|node, _| recent.contains(node));
                 Some(*state)
             }
             other => {
@@ -339,12 +340,9 @@ impl Shared {
     /// Counts the nodes that are down or newly forgotten in a snapshot as just fenced, because it
     /// does not say when they were. One that was down before may have been up in between.
     fn record_skipped_fences(&self, snapshot: &Metadata) {
-        let was_added = |id: &NodeId| snapshot.node(*id).is_some() || snapshot.is_forgotten(*id);
-        for node in (1..).map(NodeId).take_while(was_added) {
-            let was_forgotten = self.with_metadata(|it| it.is_forgotten(node)) == Some(true);
-            if !snapshot.is_live(node) && !was_forgotten {
-                self.note_fence(node);
-            }
+        let nodes = self.with_metadata(|earlier| snapshot.recently_down_or_forgotten(earlier));
+        for node in nodes.unwrap_or_default() {
+            self.note_fence(node);
         }
     }
 
@@ -473,8 +471,8 @@ impl Shared {
         let OpenSnapshot { extras, watermarks, commands } = encoding::open_snapshot(data)?;
         let SnapshotExtras { metadata, applied } = extras;
         watermarks.into_iter().for_each(|(node, last)| self.watermarks.record(node, last));
+        self.record_skipped_fences(&metadata);
         if let Some(machine) = self.machine() {
-            self.record_skipped_fences(&metadata);
             let now = Timestamp(self.last_at.load(Ordering::Relaxed));
             machine
                 .install_commands(&metadata, &|visit| visit_rehearsed(commands.clone(), visit), now)

@@ -1,4 +1,7 @@
-//! Tests of subscribers to non-durable queues on a paused node.
+//! Tests of the non-durable topology while a node is paused or fenced.
+
+use leveret_cluster::liveness::{GONE_AFTER_MS, LEASE_AFTER_FENCE_MS};
+use leveret_cluster::metadata::ClusterCommand;
 
 use super::*;
 use crate::testing::bodies;
@@ -111,4 +114,67 @@ fn node_stops_serving_when_a_majority_returns_without_hearing_from_it() {
     world.run_until("the majority serves", |world| serves(world, 1) && serves(world, 2));
     apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
     assert!(!serves(&world, 0), "it lacks the exchange");
+}
+
+/// Isolates machine 2, and fences it while it still has a lease.
+fn fence_early(world: &mut World) {
+    world.set_raft_partitioned(2, true);
+    (0..2).for_each(|of| world.cut(of, 2));
+    world.run_for(GONE_AFTER_MS);
+    let node = world.id(2);
+    let incarnation = world.metadata().node(node).unwrap().incarnation;
+    world.command(ClusterCommand::Fence { node, incarnation, lease_over: false });
+    assert!(serves(world, 2));
+}
+
+fn assert_declare_outlasts_the_lease(world: &mut World) {
+    world.run_until("the node serves", |world| serves(world, 0));
+    apply(world, 0, Command::DeclareExchange(transient_exchange("x")));
+    assert!(!serves(world, 2), "it lacks the exchange");
+}
+
+#[test]
+fn declare_awaits_the_lease_of_a_forgotten_node() {
+    for mut world in both_levels(42) {
+        fence_early(&mut world);
+        world.forget(2);
+        assert_declare_outlasts_the_lease(&mut world);
+    }
+}
+
+#[test]
+fn declare_awaits_the_lease_of_a_node_that_was_fenced_within_a_snapshot() {
+    for is_forgotten in [false, true] {
+        for mut world in both_levels(43) {
+            fence_early(&mut world);
+            if is_forgotten {
+                world.forget(2);
+            }
+            world.install_snapshot(0);
+            assert_declare_outlasts_the_lease(&mut world);
+        }
+    }
+}
+
+#[test]
+fn declare_awaits_the_lease_of_a_node_that_was_fenced_before_the_start() {
+    for mut world in both_levels(44) {
+        fence_early(&mut world);
+        world.crash(0, 0);
+        world.start(0);
+        assert_declare_outlasts_the_lease(&mut world);
+    }
+}
+
+#[test]
+fn forgotten_node_does_not_delay_a_start() {
+    for mut world in both_levels(45) {
+        world.crash(2, 0);
+        world.run_for(6_000);
+        world.forget(2);
+        world.crash(0, 0);
+        world.start(0);
+        world.run_for(LEASE_AFTER_FENCE_MS - 1);
+        assert!(serves(&world, 0));
+    }
 }

@@ -27,8 +27,10 @@ pub(crate) struct Expected {
     heard: BTreeSet<Incarnation>,
     /// For each live process not in `heard`, the first lease renewal at which it was missing.
     unheard_since: BTreeMap<Incarnation, Timestamp>,
-    /// Fenced processes, with the time by which their lease has certainly expired.
-    leased_until: BTreeMap<Incarnation, Timestamp>,
+    /// Fenced nodes, even if forgotten, with the time by which their lease has certainly expired.
+    leased_until: BTreeMap<NodeId, Timestamp>,
+    /// Nodes that were fenced at an unknown time. The next lease renewal dates them.
+    undated: BTreeSet<NodeId>,
 }
 
 impl Expected {
@@ -40,14 +42,22 @@ impl Expected {
         self.heard.contains(&process)
     }
 
-    /// Records that a process was fenced at about `now`, while its lease may still have been valid.
-    pub(super) fn note_early_fence(&mut self, process: Incarnation, now: Timestamp) {
-        self.leased_until.insert(process, now.max(self.now).plus(LEASE_AFTER_FENCE_MS));
+    /// Records that a node was fenced at about `now`, while its lease may still have been valid.
+    pub(super) fn note_early_fence(&mut self, node: NodeId, now: Timestamp) {
+        self.leased_until.insert(node, now.max(self.now).plus(LEASE_AFTER_FENCE_MS));
+    }
+
+    /// Records that a node may have been fenced a moment ago.
+    pub(super) fn note_unseen_fence(&mut self, node: NodeId) {
+        self.undated.insert(node);
     }
 
     /// Advances the timeouts at a lease renewal.
     pub(super) fn tick(&mut self, members: &[Member], now: Timestamp) {
         self.now = now;
+        while let Some(node) = self.undated.pop_first() {
+            self.note_early_fence(node, now);
+        }
         self.leased_until.retain(|_, until| now < *until);
         let since = |process| self.unheard_since.get(&process).copied().unwrap_or(now);
         let unheard = members.iter().filter(|it| it.is_live && !self.has_heard(it.incarnation));
@@ -66,9 +76,12 @@ impl Expected {
             let is_starting =
                 has_majority && since.is_some_and(|since| self.now.since(*since) >= EXPECTED_MS);
             *is_live && (self.has_heard(*incarnation) || !is_starting)
-                || self.leased_until.contains_key(incarnation)
         };
-        members.iter().filter(|it| it.node != me && may_serve(it)).map(|it| it.node).collect()
+        let mut nodes = self.undated.clone();
+        nodes.extend(self.leased_until.keys().copied());
+        nodes.extend(members.iter().filter(|it| may_serve(it)).map(|it| it.node));
+        nodes.remove(&me);
+        nodes.into_iter().collect()
     }
 }
 

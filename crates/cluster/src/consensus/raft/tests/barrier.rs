@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use leveret_model::TopologyConfig;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{NOW, Node};
 use crate::consensus::DurableState;
 use crate::consensus::encoding::{self, Batch, StampedEntry};
+use crate::consensus::raft::barrier::await_lease_end;
 use crate::consensus::raft::shared::Shared;
 use crate::ids::NodeId;
 use crate::legacy::raft::StoredChange;
+use crate::liveness::LEASE_AFTER_FENCE_MS;
 use crate::metadata::tests::support::TestMetadata;
 use crate::metadata::{ClusterCommand, NodeRole};
 
@@ -87,7 +89,7 @@ async fn nodes_fenced_within_a_snapshot_are_awaited_until_their_leases_expire() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_awaits_no_node_that_is_forgotten_or_down_in_a_snapshot() {
+async fn start_awaits_the_members_that_are_down_in_a_snapshot() {
     let mut meta = TestMetadata::of(4);
     meta.fence_early(2);
     let shared = begin_start(&meta);
@@ -95,5 +97,31 @@ async fn start_awaits_no_node_that_is_forgotten_or_down_in_a_snapshot() {
     shared.install(&snapshot(&meta), || Ok(())).unwrap();
     fence_and_forget(&shared, NodeId(4));
     let _machine = finish_start(&shared);
+    assert_eq!(serving(&shared), [1, 2, 3]);
+    sleep(LEASE).await;
     assert_eq!(serving(&shared), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_awaits_no_node_that_is_replaced_or_forgotten() {
+    let mut meta = TestMetadata::of(3);
+    meta.fence_early(2);
+    meta.fence_early(3);
+    meta.execute(ClusterCommand::Replace { node: NodeId(2) }).unwrap();
+    meta.execute(ClusterCommand::Forget { node: NodeId(3) }).unwrap();
+    let shared = begin_start(&meta);
+    let _machine = finish_start(&shared);
+    assert_eq!(serving(&shared), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_awaits_the_lease_of_a_fenced_node() {
+    let mut meta = TestMetadata::of(3);
+    meta.fence_early(3);
+    let shared = begin_start(&meta);
+    let _machine = finish_start(&shared);
+    let almost = Duration::from_millis(LEASE_AFTER_FENCE_MS - 100);
+    assert!(timeout(almost, await_lease_end(&shared, NodeId(3))).await.is_err());
+    assert!(await_lease_end(&shared, NodeId(3)).await);
+    assert!(!await_lease_end(&shared, NodeId(2)).await);
 }
