@@ -138,8 +138,13 @@ impl Node {
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, Frame)> {
-        let frames = self.take_peer_frames(waker, has_room).into_iter();
-        frames.map(|(to, frame)| (to, frame.into_released())).collect()
+        // The caller's transport may not adapt the frames to an older peer.
+        let version = self.feature_level().protocol_version();
+        let mut frames = self.take_peer_frames(waker, has_room);
+        for (_, frame) in &mut frames {
+            frame.downgrade_to(version);
+        }
+        frames.into_iter().map(|(to, frame)| (to, frame.into_released())).collect()
     }
 
     /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for

@@ -91,7 +91,7 @@ pub enum SnapshotPayload {
     Begins,
 }
 
-/// Identifies the list of chunks that a part's number refers to. From feature level 4, it precedes
+/// Identifies the list of chunks that a part's number refers to. From peer protocol 7, it precedes
 /// the payload of every part but the first.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

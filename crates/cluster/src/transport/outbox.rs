@@ -106,10 +106,11 @@ impl Outbox {
             return;
         }
         for frame in frames {
-            let frame: PeerFrame = frame.into();
+            let mut frame: PeerFrame = frame.into();
             if frame.is_optional() && inner.version < frame.min_version() {
                 continue;
             }
+            frame.downgrade_to(inner.version);
             inner.frame_bytes += frame.n_messages() * OVERHEAD_BYTES + frame.payload_bytes();
             inner.frames.push(frame);
         }

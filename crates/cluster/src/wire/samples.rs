@@ -35,7 +35,7 @@ pub(super) fn hello() -> Hello {
 }
 
 /// Returns one replica message of each kind.
-pub(super) fn messages() -> Vec<ReplicaMessage> {
+pub(crate) fn messages() -> Vec<ReplicaMessage> {
     let queue = QueueId(300);
     let rid = ReplicaId(5);
     let epoch = Epoch(1 << 40);

@@ -9,6 +9,7 @@ use super::routing::Body;
 use super::{Frame, PeerFrame};
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
+use crate::replication::stored::ChunkListId;
 use leveret_model::ConsumerNotice;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError, Progress};
 use leveret_model::queue::tracking::StreamCall;
@@ -83,6 +84,22 @@ impl PeerFrame {
     pub fn is_optional(&self) -> bool {
         let Self::Proxy(message) = self else { return false };
         matches!(**message, ProxyMessage::Call(ProxyCall::ClaimHugeTurn { .. }))
+    }
+
+    /// Removes the [`ChunkListId`] from each snapshot part, if `version` cannot carry it.
+    #[doc(hidden)]
+    pub fn downgrade_to(&mut self, version: u16) {
+        if version >= VERSION_7 {
+            return;
+        }
+        let Self::Basic(Frame::Copies(messages)) = self else { return };
+        for message in messages {
+            if let ReplicaMessage::Part(part) = message
+                && let Some((_, payload)) = ChunkListId::split(&part.state)
+            {
+                part.state = payload.into();
+            }
+        }
     }
 
     /// Like [`Frame::min_version`].

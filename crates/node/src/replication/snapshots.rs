@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::{FeatureLevel, sync_batch_size};
+use leveret_cluster::metadata::sync_batch_size;
 use leveret_cluster::replication::stored::{ChunkListId, SnapshotChunk, SnapshotPayload};
 use leveret_cluster::replication::{NextPart, SnapshotRead};
 use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
@@ -218,11 +218,7 @@ impl SnapshotSender {
             *budget -= chunk.data.len().max(PART_BYTES_MIN) as isize;
             return Ok(true);
         }
-        let bytes = if self.peers.feature_level() >= FeatureLevel::V4 {
-            list.with_payload(&state)
-        } else {
-            state.to_bytes()
-        };
+        let bytes = list.with_payload(&state);
         *budget -= bytes.len().max(PART_BYTES_MIN) as isize;
         self.send_part(cell, read, bytes, follows, now);
         Ok(true)

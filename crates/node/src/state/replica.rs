@@ -138,7 +138,8 @@ impl ReplicaDriver {
             if snapshot.is_early(part) {
                 return None;
             }
-            if self.log.expects_part(part) && snapshot.conflicts_with(part) {
+            let conflicts = self.log.expects_part(part) && snapshot.conflicts_with(part);
+            if conflicts || snapshot.is_renumbered_by(part) {
                 self.log.abandon_snapshot(fx);
             }
         }

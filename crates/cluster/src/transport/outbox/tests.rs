@@ -7,7 +7,9 @@ use std::task::Wake;
 use tokio::io::{AsyncRead as _, DuplexStream, ReadBuf};
 
 use super::*;
-use crate::wire::VERSION;
+use crate::replication::ReplicaMessage;
+use crate::replication::stored::{ChunkListId, SnapshotPayload};
+use crate::wire::{VERSION, samples};
 
 fn opaque_frame(len: usize) -> PeerFrame {
     Frame::Agreement(vec![7; len].into()).into()
@@ -80,4 +82,28 @@ fn full_outbox_keeps_its_frames_and_wakes_the_sender_when_it_has_room() {
     assert!(outbox.is_full(&waker), "a larger frame counts until it is written");
     outbox.set_idle(batch.writer, batch.bytes);
     assert!(woken.0.load(Ordering::Relaxed) && !outbox.is_full(&waker));
+}
+
+/// Returns the sample replication messages, with `state` in their snapshot part.
+fn frame_with_part(state: &Arc<[u8]>) -> PeerFrame {
+    let mut messages = samples::messages();
+    for message in &mut messages {
+        if let ReplicaMessage::Part(part) = message {
+            part.state = Arc::clone(state);
+        }
+    }
+    Frame::Copies(messages).into()
+}
+
+#[test]
+fn snapshot_part_names_its_list_only_to_a_peer_that_can_read_it() {
+    let list = ChunkListId { number: 1, has: vec![(0, 7)] };
+    let named = list.with_payload(&SnapshotPayload::Gone);
+    let unnamed = SnapshotPayload::Gone.to_bytes();
+    for (version, expected) in [(VERSION, &unnamed), (6, &unnamed), (7, &named)] {
+        let outbox = Outbox::default();
+        outbox.open(version, Span::none());
+        outbox.send([frame_with_part(&named)]);
+        assert_eq!(outbox.inner.lock().frames, [frame_with_part(expected)]);
+    }
 }

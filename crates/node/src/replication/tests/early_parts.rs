@@ -3,11 +3,12 @@
 use std::cell::RefCell;
 
 use leveret_cluster::ids::ReplicaId;
+use leveret_cluster::metadata::{FeatureLevel, NodeRole};
 use leveret_cluster::replication::stored::{ChunkListId, SnapshotPayload};
 use leveret_cluster::replication::{ReplicaMessage, SnapshotPart};
 use leveret_engine::QueueId;
 
-use super::{mirrored, publish, wait_for_leader, wait_in_sync};
+use super::{publish, text, wait_for_leader, wait_in_sync};
 use crate::testing::{World, drain};
 
 thread_local! {
@@ -37,8 +38,11 @@ fn omit_chunk(message: &mut ReplicaMessage, change: fn(&mut ChunkListId)) {
 }
 
 /// Starts node 1, which has 20 of the queue's 70 messages.
-fn start_snapshot(rewrite: fn(&mut ReplicaMessage)) -> (World, QueueId) {
-    let (mut world, queue) = mirrored(83);
+fn start_snapshot(level: FeatureLevel, rewrite: fn(&mut ReplicaMessage)) -> (World, QueueId) {
+    let mut world = World::at_level(&[NodeRole::Data; 3], 83, level);
+    world.set_policy("main", &[("ha-mode", text("all"))]);
+    let queue = world.declare(0, "main");
+    wait_in_sync(&mut world, queue);
     world.set_window(256);
     publish(&mut world, queue, 0..20);
     world.crash(1, 0);
@@ -59,7 +63,7 @@ fn assert_follower_has_all(world: &mut World, queue: QueueId) {
 #[test]
 fn parts_right_behind_the_restart_of_a_snapshot_lose_no_messages() {
     for includes_state in [false, true] {
-        let (mut world, queue) = start_snapshot(record_part);
+        let (mut world, queue) = start_snapshot(FeatureLevel::SUPPORTED, record_part);
         world.run_until("the last part", |_| PARTS.with_borrow(|all| all.iter().any(|it| it.last)));
         world.run_for(100);
         world.rewrite = None;
@@ -79,8 +83,40 @@ fn part_from_another_list_loses_no_messages() {
     let other_messages: fn(&mut ReplicaMessage) =
         |message| omit_chunk(message, |id| id.has = vec![(0, 60)]);
     for rewrite in [other_number, other_messages] {
-        let (mut world, queue) = start_snapshot(rewrite);
-        assert_follower_has_all(&mut world, queue);
-        assert_eq!(PARTS.take().len(), 1);
+        for level in [FeatureLevel::V0, FeatureLevel::V3, FeatureLevel::SUPPORTED] {
+            let (mut world, queue) = start_snapshot(level, rewrite);
+            assert_follower_has_all(&mut world, queue);
+            assert_eq!(PARTS.take().len(), 1);
+        }
     }
+}
+
+#[test]
+fn follower_starts_over_if_an_older_leader_renumbers_its_chunks() {
+    let (mut world, queue) = start_snapshot(FeatureLevel::V3, record_part);
+    world.run_until("the last part", |_| PARTS.with_borrow(|all| all.iter().any(|it| it.last)));
+    world.run_for(100);
+    world.rewrite = None;
+
+    let last_chunk = PARTS.take().into_iter().rev().find_map(|part| {
+        let Ok(SnapshotPayload::Chunk(chunk)) = SnapshotPayload::read(&part.state) else {
+            return None;
+        };
+        Some((part, chunk))
+    });
+    let (mut part, mut chunk) = last_chunk.unwrap();
+    for (shift, continues) in [(0, true), (1, false)] {
+        chunk.first += shift;
+        chunk.end += shift;
+        part.state = SnapshotPayload::Chunk(chunk.clone()).to_bytes();
+        let node = world.node(1).unwrap();
+        let messages = vec![ReplicaMessage::Part(part.clone())];
+        node.replicas().receive_messages(world.id(0), messages, world.time());
+        let cell = node.state().queues().get(queue).unwrap();
+        let _queue = cell.queue.lock();
+        let driver = cell.replica.lock();
+        assert_eq!(driver.as_ref().unwrap().replica().unwrap().is_receiving_snapshot(), continues);
+    }
+    world.pump();
+    assert_follower_has_all(&mut world, queue);
 }

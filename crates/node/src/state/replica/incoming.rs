@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::ids::NodeId;
+use leveret_cluster::ids::{Epoch, NodeId, Position};
 use leveret_cluster::replication::stored::{ChunkListId, LogWrite, SnapshotPayload};
 use leveret_cluster::replication::{ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart};
 
@@ -26,6 +26,7 @@ pub(super) struct IncomingSnapshot {
     target: ChunkTarget,
     /// The number of the leader's list that the parts so far came from, or 0 if they name none.
     list: Option<u64>,
+    last_chunk: Option<ReceivedChunk>,
     /// The queue state from the last part, once it has arrived.
     state: Option<Arc<[u8]>>,
     /// Whether the queue's slot has chunks that no checkpoint covers.
@@ -34,6 +35,16 @@ pub(super) struct IncomingSnapshot {
     /// leader sends no faster than this disk writes.
     writing: bool,
     delayed_ack: Option<Box<(NodeId, SnapshotAck)>>,
+}
+
+/// The part in which a chunk arrived, and the chunk's place in the queue.
+#[derive(Debug)]
+struct ReceivedChunk {
+    epoch: Epoch,
+    at: Position,
+    part: u32,
+    priority: u8,
+    first: u64,
 }
 
 /// The destination of a snapshot's chunks.
@@ -60,6 +71,7 @@ impl IncomingSnapshot {
     /// Starts a new snapshot. An incremental one keeps the queue's messages.
     pub(super) fn begin(&mut self, is_incremental: bool) {
         self.list = None;
+        self.last_chunk = None;
         self.state = None;
         self.delayed_ack = None;
         self.target = match is_incremental {
@@ -100,6 +112,22 @@ impl IncomingSnapshot {
         !fits || self.list.is_some_and(|number| number != list.number)
     }
 
+    /// Returns whether a part has the number of the last chunk, but other contents. That reveals a
+    /// new list of a leader below peer protocol 7, which names none.
+    pub(super) fn is_renumbered_by(&self, part: &SnapshotPart) -> bool {
+        let Some(last) = &self.last_chunk else { return false };
+        if part.part != last.part || part.epoch != last.epoch || part.at != last.at {
+            return false;
+        }
+        match SnapshotPayload::read(&part.state) {
+            Ok(SnapshotPayload::Chunk(chunk)) => {
+                chunk.priority != last.priority || chunk.first != last.first
+            }
+            // The same list yields `Gone` once the chunk is deleted.
+            _ => part.last,
+        }
+    }
+
     /// Handles a part, and returns the write for it if it is a chunk.
     pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
         if part.part > 0 {
@@ -117,6 +145,13 @@ impl IncomingSnapshot {
                     }
                 };
                 self.writing = true;
+                self.last_chunk = Some(ReceivedChunk {
+                    epoch: part.epoch,
+                    at: part.at,
+                    part: part.part,
+                    priority: chunk.priority,
+                    first: chunk.first,
+                });
                 Some(ReplicaWrite::Chunk { chunk, to })
             }
             Ok(SnapshotPayload::State(state)) => {
