@@ -99,6 +99,7 @@ impl Queue {
         if !self.log.replica.is_leader() {
             return;
         }
+        self.last_used.finalize(now);
         if let Stream(stream) = &mut self.delivery {
             stream.tick(&mut self.log, now, fx);
         }
@@ -111,10 +112,14 @@ impl Queue {
         if !self.log.replica.is_leader() {
             return None;
         }
-        match &self.delivery {
+        let deadline = match &self.delivery {
             Work(work) => work.next_deadline(&self.log, self.last_used),
             Stream(stream) => stream.next_deadline(&self.log, self.last_used),
+        };
+        if self.last_used.is_provisional() {
+            return deadline.into_iter().chain([self.last_used.time()]).min();
         }
+        deadline
     }
 
     /// Restarts the `x-expires` timer after a passive declare, which does not count as use of a
@@ -199,6 +204,15 @@ impl Queue {
         self.replace_stored_settings(settings.stored, now, fx);
     }
 
+    /// Restarts the `x-expires` timer at the next [`Self::tick`], which becomes due. A committed
+    /// command needs this, because its `now` is the time of its proposal.
+    pub fn restart_expiry(&mut self, now: Timestamp) {
+        self.last_used.advance(now);
+        if self.log.settings.expires.is_some() {
+            self.last_used.mark_provisional();
+        }
+    }
+
     /// Postpones an overdue expiry. The node may have been paused or without a lease, so that
     /// requests which renew the queue are waiting. Call it before [`Self::tick`].
     pub fn postpone_overdue_expiry(&mut self, now: Timestamp) {
@@ -234,7 +248,7 @@ impl Queue {
     /// Ends a pause, and restarts the `x-expires` timer.
     pub fn resume_deliveries(&mut self, now: Timestamp, fx: &mut Effects) {
         self.log.replica.set_paused(false);
-        self.last_used.advance(now);
+        self.restart_expiry(now);
         self.delivery.serve(&mut self.log, now, fx);
     }
 }

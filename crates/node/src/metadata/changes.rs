@@ -38,6 +38,7 @@ pub(super) enum FollowUp {
     /// Closes a deleted queue. The last field is the user who deleted it; `None` if the broker did.
     Close(Arc<QueueCell>, Arc<QueueMeta>, Option<Arc<str>>),
     Reconfigure(QueueId),
+    StartExpiry(QueueId),
     Disconnect {
         clients: Clients,
         text: String,
@@ -133,10 +134,7 @@ impl ChangeHandler {
             Change::QueueAdded(queue) => {
                 self.state.queues().add(&queue, now);
                 // It expires even if nothing ever uses it, as after a declare over HTTP.
-                let expires_at = now.plus(queue.settings.expires?);
-                let cell = self.state.queues().get(queue.id)?;
-                self.state.timers().arm(Timer::Queue(queue.id), &cell.armed, Some(expires_at));
-                None
+                queue.settings.expires.is_some().then_some(FollowUp::StartExpiry(queue.id))
             }
             Change::QueueRemoved(queue) => {
                 let cell = self.state.queues().remove(&queue)?;
@@ -199,6 +197,10 @@ impl ChangeHandler {
                 }
             }
             FollowUp::Reconfigure(id) => self.reconfigure(id, &mut turn),
+            FollowUp::StartExpiry(id) => {
+                let Some(cell) = self.state.queues().get(id) else { return };
+                self.executor.with_queue(&cell, &mut turn, |queue, _| queue.restart_expiry(now));
+            }
             FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),
             FollowUp::Replay(replay) => self.router.replay(&replay, &mut turn),
             FollowUp::Disconnect { clients, text } => {

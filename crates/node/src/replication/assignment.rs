@@ -301,6 +301,7 @@ fn lead_unreplicated(queue: &mut Queue, epoch: Epoch, now: Timestamp, fx: &mut E
     if !queue.is_leader() {
         let last = queue.log().last_op().unwrap_or_default();
         queue.become_leader(last, now, fx);
+        queue.restart_expiry(now);
     }
     queue.set_delivery_enabled(true, now, fx);
 }

@@ -655,6 +655,7 @@ impl ReplicaDriver {
             return;
         }
         queue.become_leader(leadership.start(), now, fx);
+        queue.restart_expiry(now);
         // Even an in-sync replica can lack delivered messages, if it crashed between receiving and
         // fsyncing them. Their positions must not be reused.
         queue.skip_earlier_epochs(leadership.epoch().before());

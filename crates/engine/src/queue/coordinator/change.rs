@@ -27,12 +27,15 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if self.log.carryover.rules() != Some(rules) {
+        let is_new = self.log.carryover.rules() != Some(rules);
+        if is_new {
             self.log.carryover.follow(rules);
-            // The time for which it was unused must not count against a new `x-expires`.
-            self.last_used.advance(now);
         }
         self.configure(settings, now, fx);
+        if is_new {
+            // The time for which it was unused must not count against a new `x-expires`.
+            self.restart_expiry(now);
+        }
     }
 
     /// Returns the consequences of these settings for the messages and consumers. `ttl` is their

@@ -215,6 +215,7 @@ fn new_expiry_does_not_count_the_time_before_the_change() {
     let mut bench = Bench::new(classic());
     bench.tick(100_000);
     change(&mut bench, QueueSettings { expires: Some(5_000), ..classic() });
+    bench.tick(0);
     bench.tick(4_999);
     assert!(bench.fx.delete.is_none());
     bench.tick(1);
@@ -222,13 +223,14 @@ fn new_expiry_does_not_count_the_time_before_the_change() {
 }
 
 #[test]
-fn change_or_resume_that_commits_late_does_not_undo_a_later_use() {
+fn change_or_resume_that_commits_late_restarts_the_expiry_at_its_commit() {
     for is_resume in [false, true] {
         let settings = QueueSettings { expires: Some(5_000), ..classic() };
         let mut bench = Bench::new(settings.clone());
         let proposed_at = bench.now;
         bench.tick(1_000);
         bench.queue.renew(bench.now);
+        bench.tick(3_000);
         if is_resume {
             bench.queue.pause_deliveries();
             bench.queue.resume_deliveries(proposed_at, &mut bench.fx);
@@ -236,6 +238,8 @@ fn change_or_resume_that_commits_late_does_not_undo_a_later_use() {
             let rules = BacklogRules { changed_at: proposed_at, ..BacklogRules::default() };
             bench.queue.follow_change(settings.into(), rules, proposed_at, &mut bench.fx);
         }
+        assert!(bench.queue.next_deadline().is_some_and(|at| at <= bench.now));
+        bench.tick(0);
         bench.tick(4_999);
         assert!(bench.fx.delete.is_none(), "resume: {is_resume}");
         bench.tick(1);

@@ -77,6 +77,7 @@ fn paused_queue_neither_expires_nor_is_auto_deleted() {
     bench.cancel(1);
     bench.tick(1000);
     resume(&mut bench);
+    bench.tick(0);
     bench.tick(99);
     assert_eq!(bench.fx.delete, None);
     bench.tick(1);

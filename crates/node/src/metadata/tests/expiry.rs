@@ -79,9 +79,22 @@ fn new_queue_lasts_from_the_answer_to_its_slow_declare() {
 }
 
 #[test]
+fn untouched_queue_lasts_from_the_commit_of_its_creation() {
+    let mut broker = Standalone::new();
+    broker.queue("q", &[("x-expires", Value::Int(100))]);
+    // The clock is this far ahead of the command's time when that is applied.
+    broker.now = broker.now.plus(90);
+    broker.pass(99);
+    assert!(broker.node.find_queue("/", "q").is_ok());
+    broker.pass(1);
+    assert!(broker.node.find_queue("/", "q").is_err());
+}
+
+#[test]
 fn untouched_queue_expires_although_its_timers_are_always_late() {
     let mut broker = Standalone::new();
     broker.queue("q", &[("x-expires", Value::Int(100))]);
+    broker.pass(0);
     for exists in [true, false] {
         broker.now = broker.now.plus(1000);
         broker.pass(0);

@@ -441,6 +441,9 @@ impl RollCallDriver {
             }
             let has_relaxed = wait < queue.consumer_wait();
             queue.set_consumer_wait(wait, now, fx);
+            if has_relaxed {
+                queue.restart_expiry(now);
+            }
             has_gathered || has_relaxed
         });
         if has_advanced {
