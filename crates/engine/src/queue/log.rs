@@ -69,8 +69,8 @@ pub struct Log {
 
 /// Follows the messages of a log. Calls are static, so an empty method costs nothing.
 pub(super) trait Observer {
-    /// Whether a message that returns must precede the later ones of its group.
-    fn orders_returns(&self) -> bool {
+    /// Whether the queue has message groups or sessions, whose order survives a requeue.
+    fn has_groups(&self) -> bool {
         false
     }
 

@@ -23,7 +23,7 @@ pub(in crate::queue) enum Deliverer {
 }
 
 impl Observer for Deliverer {
-    fn orders_returns(&self) -> bool {
+    fn has_groups(&self) -> bool {
         self.groups().is_some_and(|groups| groups.is_enabled())
     }
 

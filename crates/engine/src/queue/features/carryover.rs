@@ -54,12 +54,12 @@ impl Carryover {
         &mut self,
         messages: &Messages,
         parked: &Parked,
-        orders_returns: bool,
+        has_groups: bool,
     ) -> Option<QueueSettings> {
         let state = self.0.as_mut().filter(|state| state.keeps_classic_levels)?;
         // These can become ready again, in the level that they have.
         let outstanding = messages.unacked() + messages.in_flight() + parked.delayed();
-        state.keeps_classic_levels = messages.ready().n > 0 || orders_returns && outstanding.n > 0;
+        state.keeps_classic_levels = messages.ready().n > 0 || has_groups && outstanding.n > 0;
         if !state.keeps_classic_levels {
             return None;
         }

@@ -49,7 +49,7 @@ impl Log {
     ) {
         let any_persistent = block.any_persistent();
         let classic =
-            self.carryover.level_settings(&self.messages, &self.parked, observer.orders_returns());
+            self.carryover.level_settings(&self.messages, &self.parked, observer.has_groups());
         let settings = classic.as_ref().unwrap_or(&self.settings);
         if let Some(priority) = priorities::common_level(&block, settings) {
             self.append(priority, block, now, fx, observer);

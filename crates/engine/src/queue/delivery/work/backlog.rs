@@ -40,8 +40,8 @@ pub(in crate::queue) struct Backlog {
 
 impl Observer for Backlog {
     #[inline]
-    fn orders_returns(&self) -> bool {
-        self.has_groups()
+    fn has_groups(&self) -> bool {
+        self.groups.is_enabled()
     }
 
     #[inline]
@@ -87,10 +87,6 @@ impl Observer for Backlog {
 impl Backlog {
     pub(super) fn new(groups: Groups) -> Self {
         Self { groups, ..Self::default() }
-    }
-
-    pub(super) fn has_groups(&self) -> bool {
-        self.groups.is_enabled()
     }
 
     /// Returns the level index and positions of up to `want` deliverable messages at the head, all
