@@ -138,26 +138,11 @@ impl Requester {
                 Route::There(node, epoch) if self.peers.is_reachable(node) => {
                     let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
-                    let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());
+                    let _guard = proxy.as_ref().map(|proxy| proxy.state.lock());
                     let is_timed = fence.is_some()
                         && self.open_requests.is_unsent(number)
                         && self.peers.is_cluster_at(FeatureLevel::V4);
-                    if let Some((connection, message)) =
-                        self.open_requests.prepare(number, node, &self.peers)
-                    {
-                        let follows_publishes = has_majority
-                            && !matches!(
-                                message,
-                                ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
-                            );
-                        if follows_publishes && let Some(state) = state.as_mut() {
-                            self.publishes.flush_publishes(
-                                (node, queue),
-                                state,
-                                connection,
-                                turn.now,
-                            );
-                        }
+                    if let Some(message) = self.open_requests.prepare(number, node, &self.peers) {
                         match message {
                             ProxyRequest::Purge { request, .. } if is_timed => {
                                 let sent_at = turn.now;

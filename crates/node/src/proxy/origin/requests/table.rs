@@ -130,11 +130,6 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether it takes or counts the queue's messages.
-    fn observes_messages(&self) -> bool {
-        !matches!(self, Self::Consume { .. } | Self::Finish { .. } | Self::Apply { .. })
-    }
-
     fn is_get(&self) -> bool {
         matches!(self, Self::Get { .. })
     }
@@ -204,17 +199,18 @@ impl RequestTable {
     pub(super) fn earlier_publishes(&self, number: u64) -> Option<(ConnectionId, u64)> {
         let inner = self.inner.lock();
         let open = inner.open.get(&number)?;
-        open.request.kind.observes_messages().then_some((open.request.handle.id, open.next_publish))
+        match open.request.kind {
+            RequestKind::Consume { .. } => None,
+            // These neither take nor count messages, so they follow only those that have credit.
+            RequestKind::Finish { .. } | RequestKind::Apply { .. } => {
+                Some((open.request.handle.id, 0))
+            }
+            _ => Some((open.request.handle.id, open.next_publish)),
+        }
     }
 
-    /// Records that a request is sent to `node`. Returns its connection and wire message, or `None`
-    /// if it is no longer open.
-    pub(super) fn prepare(
-        &self,
-        number: u64,
-        node: NodeId,
-        peers: &Peers,
-    ) -> Option<(ConnectionId, ProxyRequest)> {
+    /// Records that a request is sent to `node`. Returns its wire message, if it is still open.
+    pub(super) fn prepare(&self, number: u64, node: NodeId, peers: &Peers) -> Option<ProxyRequest> {
         let is_v1 = peers.uses_rosters();
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
@@ -257,7 +253,7 @@ impl RequestTable {
             | RequestKind::DeclareLater { .. }
             | RequestKind::Delete { .. } => ProxyRequest::Counts { request: number, queue },
         };
-        Some((open.request.handle.id, message))
+        Some(message)
     }
 
     /// Removes and returns the requests of a connection.
