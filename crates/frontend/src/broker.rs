@@ -180,9 +180,11 @@ pub trait Broker: ReleasedMethods {
     /// is to go on instead.
     fn await_turn(&mut self, channel: ChannelKey) -> bool;
 
-    /// Returns when a call was last seen to wait for the connection's earlier publishes.
-    fn awaited_publishes_at(&self) -> Option<Timestamp> {
-        None
+    /// Returns whether the client's close has to wait for publishes that the node holds back.
+    /// `channel` then gets [`Event::next_turn`] repeatedly, the last time when the wait is over.
+    #[doc(hidden)]
+    fn delays_close(&mut self, _channel: ChannelKey) -> bool {
+        false
     }
 
     /// Returns whether a queue has only this node's commit log, and has the connection's publishes.

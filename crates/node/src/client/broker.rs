@@ -370,8 +370,14 @@ impl Broker for NodeBroker<'_, '_> {
         true
     }
 
-    fn awaited_publishes_at(&self) -> Option<Timestamp> {
-        self.handle.presence.awaited_publishes_at()
+    fn delays_close(&mut self, channel: ChannelKey) -> bool {
+        self.flush();
+        let Some((_, mail)) = &mut self.turn.local else { unreachable!("a connection runs it") };
+        if mail.waiting_close.is_none() && self.services.origin.publishes().holds_back(self.handle)
+        {
+            mail.waiting_close = Some(channel);
+        }
+        mail.waiting_close.is_some()
     }
 
     fn is_in_local_log(&mut self, queue: QueueId) -> bool {

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_engine::Timestamp;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
+use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::contract::{Broker as _, Event, Protocol};
 use leveret_frontend::{
     Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Output, Put, Watchers,
@@ -36,6 +36,9 @@ const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
 /// More input than the two ends of a socket usually hold, in bytes. A client that never pauses has
 /// caught up after that much.
 const SOCKET_BUFFERS_BYTES: usize = 16 << 20;
+
+/// How often a close that waits for publishes checks them, in milliseconds.
+const CLOSE_POLL_MS: u64 = 20;
 
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
@@ -303,6 +306,9 @@ impl<P: Protocol> ClientSession<P> {
         if self.awaits_turn() {
             self.continue_publishing(now);
         }
+        if let Some(channel) = self.local.waiting_close {
+            self.continue_close(channel, now);
+        }
         self.ready.append(&mut self.mail.ready);
         for retry in std::mem::take(&mut self.mail.retries) {
             self.retry(retry, now);
@@ -365,10 +371,21 @@ impl<P: Protocol> ClientSession<P> {
         !self.local.awaiting_turn.is_empty()
     }
 
-    /// Returns when a call was last seen to wait for the connection's earlier publishes.
+    /// Returns whether publishes wait for room on any node. That time does not count for a close.
     #[doc(hidden)]
-    pub fn awaited_publishes_at(&self) -> Option<Timestamp> {
-        self.handle.presence.awaited_publishes_at()
+    pub fn awaits_room(&self) -> bool {
+        self.awaits_turn() || self.services.origin.publishes().holds_back(&self.handle)
+    }
+
+    /// Restarts the time of a close that waits for publishes, until the leaders have answered.
+    #[cold]
+    fn continue_close(&mut self, channel: ChannelKey, now: Timestamp) {
+        // The client would discard further deliveries.
+        self.ready.is_paused = true;
+        if !self.services.origin.requests().has_work_of(&self.handle) {
+            self.local.waiting_close = None;
+        }
+        self.handle_events(vec![Event::next_turn(channel)], now);
     }
 
     /// Returns whether publishing waits for earlier publishes to be stored or consumed.
@@ -582,6 +599,7 @@ impl<P: Protocol> ClientSession<P> {
         let earliest = Timestamp::earliest;
         let own = earliest(self.refresh_due, earliest(throttle_end, silence_end));
         let own = earliest(own, self.held_close.deadline());
+        let own = earliest(own, self.local.waiting_close.map(|_| self.now.plus(CLOSE_POLL_MS)));
         earliest(self.connection.next_deadline(), earliest(own, self.memory.next_deadline()))
     }
 

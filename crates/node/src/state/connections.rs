@@ -302,9 +302,9 @@ impl ConnectionHandle {
         self.proxied.lock().remove(&queue);
     }
 
-    /// Takes the set of queues that the connection has used through a proxy.
-    pub(crate) fn take_proxied(&self) -> BTreeSet<QueueId> {
-        std::mem::take(&mut self.proxied.lock())
+    /// Returns the queues that the connection has used through a proxy.
+    pub(crate) fn proxied(&self) -> BTreeSet<QueueId> {
+        self.proxied.lock().clone()
     }
 
     /// Updates the report at the end of a turn: the counters always, and the details if the state

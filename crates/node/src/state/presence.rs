@@ -34,8 +34,6 @@ pub(crate) struct Presence {
     is_behind: AtomicBool,
     /// The time until which its input may date from an alarm or a lapse of the lease.
     held_until: AtomicU64,
-    /// When a request was last seen to wait for earlier publishes, in milliseconds, or 0.
-    awaited_publishes_at: AtomicU64,
 }
 
 impl Default for Presence {
@@ -47,7 +45,6 @@ impl Default for Presence {
             n_interruptions: AtomicU64::new(NO_SOCKET),
             is_behind: AtomicBool::new(false),
             held_until: AtomicU64::new(0),
-            awaited_publishes_at: AtomicU64::new(0),
         }
     }
 }
@@ -80,16 +77,6 @@ impl Presence {
         self.note_behind();
         self.n_interruptions.fetch_min(n_interruptions, Ordering::Relaxed);
         self.held_until.store(u64::MAX, Ordering::Relaxed);
-    }
-
-    /// Records that a request waits for earlier publishes. Each lease renewal repeats this.
-    pub(crate) fn note_awaiting_publishes(&self, now: Timestamp) {
-        self.awaited_publishes_at.fetch_max(now.0, Ordering::Relaxed);
-    }
-
-    pub(crate) fn awaited_publishes_at(&self) -> Option<Timestamp> {
-        let at = self.awaited_publishes_at.load(Ordering::Relaxed);
-        (at > 0).then_some(Timestamp(at))
     }
 
     pub(crate) fn is_behind(&self) -> bool {

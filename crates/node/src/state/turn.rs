@@ -113,6 +113,8 @@ pub(crate) struct LocalMail {
     pub(crate) ready: Vec<Ready>,
     /// The channels whose commits or batches continue in later turns.
     pub(crate) awaiting_turn: VecDeque<ChannelKey>,
+    /// The connection's own channel, while the client's close waits for its publishes.
+    pub(crate) waiting_close: Option<ChannelKey>,
 }
 
 impl<'a> Turn<'a> {

@@ -308,7 +308,7 @@ impl Control {
         Ok(())
     }
 
-    /// Restarts the wait of the client's `close`, because a commit or a batch makes progress.
+    /// Restarts the wait of the client's `close`, because it, a commit or a batch has had a turn.
     fn extend_close(&mut self, now: Timestamp) {
         if let Some(deadline) = &mut self.close_deadline {
             *deadline = now.plus(BUFFERED_INPUT_WAIT_MS);
@@ -318,11 +318,9 @@ impl Control {
     /// Carries out the client's `close`, if it has sent one that need not wait.
     #[inline]
     fn advance_close<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
-        let Some(deadline) = &mut self.close_deadline else { return };
-        if let Some(at) = cx.broker.awaited_publishes_at() {
-            *deadline = at.plus(BUFFERED_INPUT_WAIT_MS).max(*deadline);
-        }
-        if cx.shared.awaits_turn() || (cx.now < *deadline && cx.shared.has_unfinished_work()) {
+        let Some(deadline) = self.close_deadline else { return };
+        let awaits_room = cx.broker.delays_close(cx.shared.client.key()) || cx.shared.awaits_turn();
+        if awaits_room || (cx.now < deadline && cx.shared.has_unfinished_work()) {
             return;
         }
         self.close_sessions(false, cx);
@@ -430,7 +428,7 @@ impl Control {
                 return Ok(());
             }
         };
-        if cx.shared.is_paused(key) {
+        if cx.shared.is_paused(key) || channel_of(key).is_none() {
             self.extend_close(cx.now);
         }
         match event {

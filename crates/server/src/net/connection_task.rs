@@ -380,10 +380,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 if timeout(FINISH_INTERVAL, finish).await.is_ok() {
                     break;
                 }
-                if let Some(at) = self.session.awaited_publishes_at() {
-                    waits_since = waits_since.max(at);
-                }
-                if self.session.awaits_turn() || self.pending.len() < pending_bytes {
+                if self.session.awaits_room() || self.pending.len() < pending_bytes {
                     waits_since = self.clock.now();
                 }
             }

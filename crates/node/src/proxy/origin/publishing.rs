@@ -288,6 +288,12 @@ impl PublishForwarder {
             .is_some_and(|it| it.state.lock().has_waiting_before(client, u64::MAX))
     }
 
+    /// Returns whether a client's publishes to an available queue have yet to be sent.
+    pub(crate) fn holds_back(&self, client: &ConnectionHandle) -> bool {
+        let waits = |id| self.has_waiting(id, client.id) && self.peers.service(id) == Service::Full;
+        !client.unconfirmed.is_empty() && client.proxied().into_iter().any(waits)
+    }
+
     /// Takes the queues that may have been sent the publishes for which a request waits.
     pub(super) fn take_advanced(&self) -> Vec<QueueId> {
         std::mem::take(&mut *self.advanced.lock())
@@ -371,7 +377,7 @@ impl PublishForwarder {
             return;
         }
         let mut turn = Turn::new(now);
-        for queue in handle.take_proxied() {
+        for queue in handle.proxied() {
             let Some(proxy) = self.proxies.get(queue) else { continue };
             let is_stream =
                 self.state.queue_meta(queue).is_some_and(|it| it.kind == QueueKind::Stream);

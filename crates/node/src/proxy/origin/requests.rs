@@ -190,7 +190,7 @@ impl Requester {
         let must_wait = state.has_waiting_before(connection, next_publish);
         if must_wait {
             state.has_waiting_request = true;
-            self.open_requests.hold_for_publishes(number, now);
+            self.open_requests.hold(number);
         }
         must_wait
     }
@@ -489,6 +489,11 @@ impl Requester {
         let settled =
             SettledRange { consumer: None, range: SeqRange { first: position, n: 1 }, how };
         self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: vec![settled] });
+    }
+
+    /// Returns whether a connection has unconfirmed publishes or open requests.
+    pub(crate) fn has_work_of(&self, handle: &ConnectionHandle) -> bool {
+        !handle.unconfirmed.is_empty() || self.open_requests.has_any_of(handle.id)
     }
 
     /// Drops the open requests of a closed connection.

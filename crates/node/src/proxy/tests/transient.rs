@@ -211,7 +211,7 @@ fn deleted_queue_is_removed_from_its_publishers() {
     cluster.propose(1, delete);
     cluster.flow();
     let handle = cluster.node(2).state().connections().get(remote.channel.connection).unwrap();
-    assert!(handle.take_proxied().is_empty());
+    assert!(handle.proxied().is_empty());
 }
 
 #[test]

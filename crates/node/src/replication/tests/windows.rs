@@ -2,15 +2,18 @@
 
 use std::task::Waker;
 
+use leveret_amqp10::{Begin, Close, Open, Performative, Transfer, put_data};
 use leveret_cluster::metadata::NodeRole;
-use leveret_engine::{QueueId, Table};
+use leveret_engine::{QueueId, Table, Timestamp};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
-use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse, StalledPublishes};
+use leveret_frontend::memory::{Admission, Charge, MemoryLimits, MemoryUse, StalledPublishes};
+use leveret_protocol_amqp10::testing::{WIDE, login, sender};
+use leveret_protocol_amqp10::{Connection, Settings, Transport};
 
 use super::{text, wait_in_sync};
 use crate::testing::amqp::Amqp;
-use crate::testing::{Client, World};
+use crate::testing::{Client, Socket, World};
 
 const BUDGET_BYTES: usize = 12 << 20;
 
@@ -49,6 +52,23 @@ fn n_confirmed(world: &mut World, clients: &mut [Client]) -> usize {
     }
     clients.iter_mut().for_each(Client::look);
     clients.iter().map(|client| client.accepted().len()).sum()
+}
+
+/// Uses up a node's credit with one message, until the result is dropped.
+fn exhaust_credit(world: &mut World, origin: usize, queue: QueueId) -> Charge {
+    let logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
+    let mut first = Client::new(world.node(origin).unwrap(), world.time());
+    first.publish(queue, &[&"m".repeat(SHARE_BYTES)]);
+    assert_eq!(n_confirmed(world, &mut [first]), 1);
+    logs
+}
+
+/// Returns a client whose publish to the first queue needs credit.
+fn large_publisher(world: &World, origin: usize) -> Amqp {
+    let mut client = Amqp::connect(world.node(origin).unwrap(), world.time());
+    client.publish_body(("", "q1"), &[], None, "m".repeat(SHARE_BYTES / 4).as_bytes());
+    client.flush(world.time());
+    client
 }
 
 #[test]
@@ -94,14 +114,8 @@ fn requests_wait_with_the_publishes_that_a_full_follower_holds_up() {
 fn close_waits_for_a_publish_behind_a_request_that_a_full_follower_holds_up() {
     for origin in [0, 1] {
         let (mut world, [queue, ..]) = cluster();
-        let logs = world.node(2).unwrap().memory().charge(MemoryUse::Logs, 2 * BUDGET_BYTES);
-        let mut first = Client::new(world.node(origin).unwrap(), world.time());
-        first.publish(queue, &[&"m".repeat(SHARE_BYTES)]);
-        assert_eq!(n_confirmed(&mut world, &mut [first]), 1);
-
-        let mut client = Amqp::connect(world.node(origin).unwrap(), world.time());
-        client.publish_body(("", "q1"), &[], None, "m".repeat(SHARE_BYTES / 4).as_bytes());
-        client.flush(world.time());
+        let logs = exhaust_credit(&mut world, origin, queue);
+        let mut client = large_publisher(&world, origin);
         // A passive queue.declare with no-wait, a publish and connection.close.
         client.method(1, (50, 10), b"\0\0\x02q1\x11\0\0\0\0");
         client.publish("", "q1", &[]);
@@ -118,6 +132,63 @@ fn close_waits_for_a_publish_behind_a_request_that_a_full_follower_holds_up() {
         assert_eq!(length_after_ten_seconds(), 1);
         drop(logs);
         assert_eq!(length_after_ten_seconds(), 3);
+    }
+}
+
+#[test]
+fn close_ok_follows_a_publish_that_lacks_credit() {
+    for origin in [0, 1] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = exhaust_credit(&mut world, origin, queue);
+        let mut client = large_publisher(&world, origin);
+        client.method(0, (10, 50), &[0, 200, 0, 0, 0, 0, 0]);
+        for _ in 0..3 {
+            client.flush(world.time());
+            assert!(client.session.is_open() && client.session.awaits_room());
+            n_confirmed(&mut world, &mut []);
+        }
+        drop(logs);
+        n_confirmed(&mut world, &mut []);
+        client.flush(world.time());
+        assert!(!client.session.is_open());
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+        assert_eq!(cell.queue.lock().n_messages(), 2);
+    }
+}
+
+#[test]
+fn amqp10_close_follows_transfers_that_lack_credit() {
+    for origin in [0, 1] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = exhaust_credit(&mut world, origin, queue);
+        let configure = |it: &mut Connection| it.configure(Settings::default(), Transport::Tcp);
+        let mut socket = Socket::open(world.node(origin).unwrap(), world.time(), configure);
+        let stays_open = |socket: &mut Socket, now: Timestamp| (0..50).all(|_| socket.poll(now));
+        socket.write(&login("PLAIN", b"\0guest\0guest", &Open::default()));
+        let begin = Begin { incoming_window: WIDE, ..Begin::default() };
+        Performative::from(begin).put(socket.output(), 0);
+        Performative::from(sender(0, Some("/queues/q1"))).put(socket.output(), 0);
+        assert!(stays_open(&mut socket, world.time()));
+
+        let mut message = Vec::<u8>::new();
+        put_data(&mut message, "m".repeat(SHARE_BYTES / 32).as_bytes());
+        for id in 0..8_u32 {
+            let tag = id.to_be_bytes();
+            let transfer =
+                Transfer { delivery_id: Some(id), delivery_tag: Some(&tag), ..Transfer::default() };
+            transfer.put(socket.output(), 0, &message);
+        }
+        Close::default().put(socket.output(), 0);
+        for _ in 0..3 {
+            assert!(stays_open(&mut socket, world.time()));
+            n_confirmed(&mut world, &mut []);
+        }
+        assert!(!socket.is_blocked(), "the node has read the close");
+        drop(logs);
+        n_confirmed(&mut world, &mut []);
+        assert!(!stays_open(&mut socket, world.time()));
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+        assert_eq!(cell.queue.lock().n_messages(), 9);
     }
 }
 

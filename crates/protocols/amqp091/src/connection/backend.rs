@@ -5,7 +5,6 @@ use leveret_codec::amqp::connection;
 use leveret_frontend::Output;
 use leveret_frontend::connection::TokenRenewal;
 use leveret_frontend::contract::{Broker, Protocol};
-use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_model::Timestamp;
 
 use crate::connection::{Connection, Phase};
@@ -15,8 +14,8 @@ use crate::connection::{Connection, Phase};
 pub(crate) enum BackendWait {
     /// connection.update-secret.
     Secret(TokenRenewal),
-    /// connection.close, which must not overtake a publish that waits for its permission or its
-    /// turn, nor, until the given time, a commit or frames that are buffered behind a call.
+    /// connection.close, which must not overtake a publish that waits for permission, credit or
+    /// its turn, nor, until the given time, a commit or frames that are buffered behind a call.
     Close(connection::Close, Timestamp),
 }
 
@@ -49,14 +48,9 @@ impl Connection {
                 }
             }
             (Phase::Running, BackendWait::Close(method, until)) => {
-                let mut awaits_calls = self.shared.client.decisions().is_some();
-                if let Some(at) = broker.awaited_publishes_at() {
-                    // Such a call is only slow, so its wait does not count.
-                    let extended = at.plus(BUFFERED_INPUT_WAIT_MS);
-                    *until = extended.max(*until);
-                    awaits_calls |= now < extended;
-                }
-                let must_wait = self.has_buffered_input() && now < *until
+                let awaits_calls = self.shared.client.decisions().is_some();
+                let must_wait = broker.delays_close(self.shared.client.key())
+                    || self.has_buffered_input() && now < *until
                     || self.channels.iter_mut().any(|channel| channel.awaits_turn())
                     || awaits_calls && self.channels.iter_mut().any(|channel| channel.is_waiting());
                 if !must_wait {

@@ -315,14 +315,6 @@ impl RequestTable {
         }
     }
 
-    /// Like [`Self::hold`], and extends the time for which its connection's close waits.
-    pub(super) fn hold_for_publishes(&self, number: u64, now: Timestamp) {
-        if let Some(open) = self.inner.lock().open.get_mut(&number) {
-            open.is_held = true;
-            open.request.handle.presence.note_awaiting_publishes(now);
-        }
-    }
-
     pub(crate) fn is_held(&self, number: u64) -> bool {
         self.inner.lock().open.get(&number).is_some_and(|open| open.is_held)
     }
