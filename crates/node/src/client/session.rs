@@ -268,6 +268,7 @@ impl<P: Protocol> ClientSession<P> {
         }
         let is_delayed = self.handle.unconfirmed.is_full() || self.memory.is_waiting();
         self.handle.presence.leave(is_delayed, now);
+        self.services.origin.requests().send_removals_of(&self.handle, now);
     }
 
     /// Processes input that waits behind pending calls, after the socket is lost. Discards the

@@ -204,6 +204,19 @@ impl Requester {
         }
     }
 
+    /// Sends the purges and deletes of a client that has left, after its publishes. They cannot
+    /// wait for credit, because they would then undo the work of its successor.
+    pub(crate) fn send_removals_of(&self, handle: &ConnectionHandle, now: Timestamp) {
+        for (number, queue) in self.open_requests.of_connection(handle.id) {
+            if self.open_requests.is_held(number) && self.open_requests.removal(number).is_some() {
+                let mut turn = Turn::new(now);
+                self.publishes.send_at_once(queue, handle.id, &mut turn);
+                self.send_held(queue, vec![number], &mut turn);
+                self.state.finish(&mut turn);
+            }
+        }
+    }
+
     /// Sends those of a queue's requests that have been held back.
     pub(super) fn send_held(&self, queue: QueueId, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
         requests.retain(|number| self.open_requests.is_held(*number));
@@ -493,16 +506,17 @@ impl Requester {
 
     /// Returns whether a connection has unconfirmed publishes or open requests.
     pub(crate) fn has_work_of(&self, handle: &ConnectionHandle) -> bool {
-        !handle.unconfirmed.is_empty() || self.open_requests.has_any_of(handle.id)
+        !handle.unconfirmed.is_empty() || !self.open_requests.of_connection(handle.id).is_empty()
     }
 
     /// Drops the open requests of a closed connection.
     pub(crate) fn forget_requests_of(&self, handle: &ConnectionHandle) {
-        if !self.open_requests.has_any_of(handle.id) {
+        if self.open_requests.of_connection(handle.id).is_empty() {
             return;
         }
         let _guard = self.proxies.lock_consumers();
-        for request in self.open_requests.of_connection(handle.id) {
+        for (number, _) in self.open_requests.of_connection(handle.id) {
+            let Some(request) = self.open_requests.take(number) else { continue };
             if let RequestKind::Consume { consumer, .. } = &request.kind {
                 self.consumers.cancel_consumer(consumer, HandOver::WhenSettled);
             }

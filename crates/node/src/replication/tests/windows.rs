@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use leveret_amqp10::{Begin, Close, Open, Performative, Transfer, put_data};
+use leveret_amqp10::{Begin, Close, Open, Transfer, put_data};
 use leveret_cluster::metadata::NodeRole;
 use leveret_engine::{QueueId, Table, Timestamp};
 use leveret_frontend::Answer;
@@ -166,8 +166,8 @@ fn amqp10_close_follows_transfers_that_lack_credit() {
         let stays_open = |socket: &mut Socket, now: Timestamp| (0..50).all(|_| socket.poll(now));
         socket.write(&login("PLAIN", b"\0guest\0guest", &Open::default()));
         let begin = Begin { incoming_window: WIDE, ..Begin::default() };
-        Performative::from(begin).put(socket.output(), 0);
-        Performative::from(sender(0, Some("/queues/q1"))).put(socket.output(), 0);
+        begin.put(socket.output(), 0);
+        sender(0, Some("/queues/q1")).put(socket.output(), 0);
         assert!(stays_open(&mut socket, world.time()));
 
         let mut message = Vec::<u8>::new();
@@ -189,6 +189,30 @@ fn amqp10_close_follows_transfers_that_lack_credit() {
         assert!(!stays_open(&mut socket, world.time()));
         let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
         assert_eq!(cell.queue.lock().n_messages(), 9);
+    }
+}
+
+#[test]
+fn cut_socket_loses_neither_a_purge_that_lacks_credit_nor_the_publishes_behind_it() {
+    for (origin, n_behind) in [(0, 0), (0, 3), (1, 0), (1, 3)] {
+        let (mut world, [queue, ..]) = cluster();
+        let logs = exhaust_credit(&mut world, origin, queue);
+        let mut client = large_publisher(&world, origin);
+        // queue.purge with no-wait.
+        client.method(1, (50, 30), b"\0\0\x02q1\x01");
+        for _ in 0..n_behind {
+            client.publish("", "q1", &[]);
+        }
+        client.flush(world.time());
+        if !client.session.finish_input(world.time(), Waker::noop()) {
+            n_confirmed(&mut world, &mut []);
+            assert!(client.session.finish_input(world.time(), Waker::noop()));
+        }
+        client.disconnect(world.time());
+        drop(logs);
+        n_confirmed(&mut world, &mut []);
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+        assert_eq!(cell.queue.lock().n_messages(), n_behind);
     }
 }
 

@@ -256,17 +256,11 @@ impl RequestTable {
         Some(message)
     }
 
-    /// Removes and returns the requests of a connection.
-    pub(super) fn of_connection(&self, id: ConnectionId) -> Vec<PendingRequest> {
-        let mut inner = self.inner.lock();
+    /// Returns the numbers and queues of a connection's requests.
+    pub(super) fn of_connection(&self, id: ConnectionId) -> Vec<(u64, QueueId)> {
+        let inner = self.inner.lock();
         let own = inner.open.iter().filter(|(_, open)| open.request.handle.id == id);
-        let numbers: Vec<_> = own.map(|(number, _)| *number).collect();
-        numbers.into_iter().filter_map(|number| inner.remove(number)).collect()
-    }
-
-    /// Returns whether a connection has an open request.
-    pub(super) fn has_any_of(&self, id: ConnectionId) -> bool {
-        self.inner.lock().open.values().any(|open| open.request.handle.id == id)
+        own.map(|(number, open)| (*number, open.request.queue)).collect()
     }
 
     /// Returns the consumers of a queue that have an open consume request.
