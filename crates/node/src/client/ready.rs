@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use leveret_engine::{Budget, ConsumerId, Delivery};
+use leveret_engine::{Budget, ConsumerId, Delivery, QueueId, SeqRange, Settle, Settlement};
 use leveret_frontend::Output;
 use leveret_frontend::contract::Protocol;
 
@@ -23,8 +23,19 @@ pub(super) struct ReadyConsumers {
     entries: VecDeque<Ready>,
     /// The consumers whose window stays used until the client has read its output.
     withheld: BTreeMap<ConsumerId, Arc<ProxyConsumer>>,
+    /// Their no-ack deliveries that the socket has not reached, in the order of the output.
+    unwritten: VecDeque<Unwritten>,
     taken: Vec<Delivery>,
     pub(super) is_paused: bool,
+}
+
+/// A delivery for which [`ProxyConsumer::defers_ack`].
+struct Unwritten {
+    /// Its position in the output.
+    start: u64,
+    queue: QueueId,
+    consumer: ConsumerId,
+    range: SeqRange,
 }
 
 /// The parts of a connection that deliveries go to.
@@ -82,10 +93,8 @@ impl ReadyConsumers {
             Taking::ForClient => output_high(services.state.memory()),
             Taking::ForDisk => to.out.released_len() + OUTPUT_HIGH,
         };
-        if !self.withheld.is_empty() && taking == Taking::ForClient && to.out.len() < high {
-            for consumer in std::mem::take(&mut self.withheld).values() {
-                services.origin.consumers().return_window(consumer);
-            }
+        if !self.withheld.is_empty() && taking == Taking::ForClient {
+            self.release_withheld(to.out, high, services, turn);
         }
         let share = if self.entries.len() == 1 { high } else { SHARE_BYTES };
         // The local consumers at the front that are passed over. They keep their order.
@@ -110,7 +119,7 @@ impl ReadyConsumers {
             }
             let budget = Budget { records: SHARE_RECORDS, bytes: room.min(share) as u32 };
             let more = self.take(&entry, budget, taking, to.protocol, services, turn);
-            self.encode(&entry.source, &mut to, services, turn);
+            self.encode(&entry.source, taking, &mut to, services, turn);
             match entry.source {
                 _ if !more => {}
                 Source::Queue(_) => self.entries.push_back(entry),
@@ -121,6 +130,50 @@ impl ReadyConsumers {
         }
         if n_passed > 0 {
             self.entries.rotate_right(n_passed);
+        }
+    }
+
+    /// Sends the acks and the window that have waited for the client to read its output.
+    #[cold]
+    fn release_withheld(
+        &mut self,
+        out: &Output,
+        high: usize,
+        services: &ClientServices,
+        turn: &mut Turn<'_>,
+    ) {
+        if out.len() >= high {
+            return self.settle_before(written(out), Settlement::Ack, services, turn);
+        }
+        self.settle_before(u64::MAX, Settlement::Ack, services, turn);
+        for consumer in std::mem::take(&mut self.withheld).values() {
+            services.origin.consumers().return_window(consumer);
+        }
+    }
+
+    /// Requeues the no-ack deliveries on disk, because no more of `out` will be written.
+    pub(super) fn requeue_unwritten(
+        &mut self,
+        out: &Output,
+        services: &ClientServices,
+        turn: &mut Turn<'_>,
+    ) {
+        self.settle_before(written(out), Settlement::Ack, services, turn);
+        self.settle_before(u64::MAX, Settlement::Requeue, services, turn);
+    }
+
+    /// Settles the deliveries in `unwritten` that start before the position `end`.
+    fn settle_before(
+        &mut self,
+        end: u64,
+        how: Settlement,
+        services: &ClientServices,
+        turn: &mut Turn<'_>,
+    ) {
+        let n = self.unwritten.partition_point(|it| it.start < end);
+        for Unwritten { queue, consumer, range, .. } in self.unwritten.drain(..n) {
+            let settle = Settle { consumer: Some(consumer), range, how };
+            services.origin.settles().settle_at_leader(queue, &[settle], turn);
         }
     }
 
@@ -160,6 +213,7 @@ impl ReadyConsumers {
     fn encode<P: Protocol>(
         &mut self,
         source: &Source,
+        taking: Taking,
         to: &mut Recipient<'_, P>,
         services: &ClientServices,
         turn: &mut Turn<'_>,
@@ -167,9 +221,22 @@ impl ReadyConsumers {
         let is_leased = !self.taken.is_empty()
             && !matches!(source, Source::Queue(cell) if !cell.replica.is_present());
         for delivery in self.taken.drain(..) {
+            let start = to.out.total();
             if !to.connection.deliver(&delivery, to.out) {
                 services.origin.settles().requeue_undelivered(source, &delivery, turn);
-            } else if let Some(tapped) = &mut to.tapped {
+                continue;
+            }
+            if let Source::Proxy(proxied) = source
+                && proxied.defers_ack(&delivery, taking)
+            {
+                self.unwritten.push_back(Unwritten {
+                    start,
+                    queue: proxied.queue,
+                    consumer: delivery.consumer,
+                    range: SeqRange { first: delivery.first_seq, n: delivery.n },
+                });
+            }
+            if let Some(tapped) = &mut to.tapped {
                 tapped.push(delivery);
             }
         }
@@ -177,4 +244,9 @@ impl ReadyConsumers {
             to.leased.mark(to.out);
         }
     }
+}
+
+/// Returns the position up to which the socket has taken the output.
+fn written(out: &Output) -> u64 {
+    out.total() - out.len() as u64
 }

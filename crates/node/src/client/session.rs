@@ -281,7 +281,7 @@ impl<P: Protocol> ClientSession<P> {
             self.handle_mail(now, waker);
         }
         while self.connection.has_buffered_input() || self.awaits_turn() {
-            self.out.advance(self.out.len());
+            self.discard_output(now);
             self.handle_mail(now, waker);
             if self.awaits_turn() {
                 if self.can_continue(now) {
@@ -639,10 +639,18 @@ impl<P: Protocol> ClientSession<P> {
         events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
         self.handle_events(events, now);
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
+        self.ready.requeue_unwritten(&self.out, &self.services, &mut turn);
         let end = self.connection.end();
         self.services.events.connection_ended(&self.handle, &end, was_open, &mut turn);
         self.services.dispatcher.finish(&mut turn);
         self.services.disconnected(&self.handle, now);
+    }
+
+    fn discard_output(&mut self, now: Timestamp) {
+        let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
+        self.ready.requeue_unwritten(&self.out, &self.services, &mut turn);
+        self.services.dispatcher.finish(&mut turn);
+        self.out.advance(self.out.len());
     }
 
     fn published(&self) -> u64 {

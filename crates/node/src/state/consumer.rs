@@ -372,7 +372,7 @@ impl ProxyConsumer {
         if part.from_stream {
             inbox.next = Some(range.end().index());
         }
-        if self.spec.no_ack {
+        if self.spec.no_ack && !self.defers_ack(&part, taking) {
             taken.ack = Some(range);
         } else {
             inbox.unacked.insert(row(range));
@@ -382,6 +382,12 @@ impl ProxyConsumer {
             taken.room = inbox.take_window();
         }
         taken
+    }
+
+    /// Returns whether the connection settles a delivery later on behalf of a no-ack client, which
+    /// may never read it from the disk.
+    pub(crate) fn defers_ack(&self, delivery: &Delivery, taking: Taking) -> bool {
+        taking == Taking::ForDisk && self.spec.no_ack && !delivery.from_stream
     }
 
     /// Takes the bytes of window that are due to return, and returns them with their leader.
@@ -626,6 +632,7 @@ struct CreditShare {
 impl CreditShare {
     /// Creates the share of a consumer that already has `spent` unacked messages.
     fn new(credit: Arc<ChannelCredit>, spec: &ConsumerSpec, spent: u32) -> Self {
+        let spent = if spec.no_ack { 0 } else { spent };
         credit.force_take(spent);
         Self { credit, consumer: spec.id, no_ack: spec.no_ack, spent, unspent: 0 }
     }

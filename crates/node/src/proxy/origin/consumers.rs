@@ -278,6 +278,8 @@ impl ProxyConsumers {
         let held = match consumer.is_member() {
             // Other consumers of a stream may hold and settle the same offsets.
             true => consumer.held(),
+            // A local no-ack consumer holds nothing, so this node keeps its claim on them.
+            false if spec.no_ack => Vec::new(),
             false => state.still_held(&consumer.held()),
         };
         let resumed = Resumed { held: &held, lost: &[], was_active };

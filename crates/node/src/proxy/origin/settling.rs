@@ -234,10 +234,15 @@ impl SettleForwarder {
             return;
         }
         let settles = Vec::from_iter(ranges.iter().map(|range| requeue(consumer, *range)));
-        if !self.settle_proxied(queue, &settles, turn)
-            && let Some(cell) = &cell
+        self.settle_at_leader(queue, &settles, turn);
+    }
+
+    /// Settles messages at their queue's leader, whichever node that is.
+    pub(crate) fn settle_at_leader(&self, queue: QueueId, settles: &[Settle], turn: &mut Turn<'_>) {
+        if !self.settle_proxied(queue, settles, turn)
+            && let Some(cell) = self.state.queues().get(queue)
         {
-            self.settle_local(cell, &settles, turn);
+            self.settle_local(&cell, settles, turn);
         }
     }
 

@@ -105,14 +105,16 @@ fn consumer_waits_for_an_earlier_one_on_its_channel_that_is_behind() {
     assert_eq!(rest[2..], ["a", "b"]);
 }
 
-#[test]
-fn deliveries_for_the_disk_end_the_hold_and_are_not_replaced_until_their_client_reads() {
-    const N_MESSAGES: u8 = 4;
-    const LARGE_BYTES: usize = 2 << 20;
+const N_MESSAGES: u8 = 4;
+const LARGE_BYTES: usize = 2 << 20;
+
+/// Returns a client whose output is on disk: a message taken for it, and one taken for the disk.
+fn spooled(no_ack: bool) -> (World, QueueId, Amqp) {
     let mut world = two_nodes();
     let queue = world.declare(0, "q");
     let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
-    client.method(1, (60, 20), b"\0\0\x01q\x01c\0\0\0\0\0");
+    let consume = if no_ack { b"\0\0\x01q\x01c\x02\0\0\0\0" } else { b"\0\0\x01q\x01c\0\0\0\0\0" };
+    client.method(1, (60, 20), consume);
     client.flush(world.time());
     run(&mut world);
     for number in 0..N_MESSAGES {
@@ -128,7 +130,28 @@ fn deliveries_for_the_disk_end_the_hold_and_are_not_replaced_until_their_client_
     assert!(!client.session.is_node_crowded());
     let out = client.session.output();
     assert_eq!(out.len() / LARGE_BYTES, 2, "the first message, and one window");
+    (world, queue, client)
+}
 
+#[test]
+fn no_ack_delivery_on_disk_returns_to_its_queue_unless_the_socket_has_reached_it() {
+    for (written_bytes, expected) in [(0, "123"), (LARGE_BYTES * 3 / 2, "23")] {
+        let (mut world, queue, mut client) = spooled(true);
+        client.session.output().advance(written_bytes);
+        client.disconnect(world.time());
+        run(&mut world);
+        let mut next = Client::new(world.node(0).unwrap(), world.time());
+        let spec = next.spec(0);
+        next.consume(queue, spec);
+        let left = (0..N_MESSAGES).flat_map(|_| read(&mut world, &mut next));
+        assert_eq!(String::from_iter(left.filter_map(|body| body.chars().next())), expected);
+    }
+}
+
+#[test]
+fn deliveries_for_the_disk_end_the_hold_and_are_not_replaced_until_their_client_reads() {
+    let (mut world, _, mut client) = spooled(false);
+    let out = client.session.output();
     out.advance(out.len());
     for _ in 0..N_MESSAGES {
         client.flush(world.time());
