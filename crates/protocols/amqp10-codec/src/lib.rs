@@ -79,7 +79,7 @@ pub use composite::{Symbols, descriptor_code};
 pub use convert::inbound::{
     Converted, Inbound, InboundError, InboundOptions, PROPERTIES_BYTES_MAX,
 };
-pub use convert::outbound::{Additions, Outbound, Payload, Stored};
+pub use convert::outbound::{Additions, Cut, Interleaved, Outbound, Payload, Stored};
 pub use convert::section::{SECTION_BYTES_MAX, SECTION_KIND, SECTION_VERSION};
 pub use convert::values::{Style, to_field_value, to_table, write_field_value, write_table};
 pub use convert::{EMPTY_GROUP_ID, ENCODED_TYPE, mqtt};

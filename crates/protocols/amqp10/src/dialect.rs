@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use leveret_amqp10::{
-    Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, MapBuf, Outbound, Payload, Stored,
+    Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, Interleaved, MapBuf, Outbound, Stored,
 };
 use leveret_codec::Table;
 use leveret_expression::Condition;
@@ -47,7 +47,7 @@ pub(crate) trait Dialect: fmt::Debug + Send + Sync {
         converter: &'a mut Outbound,
         message: (&Stored<'a>, &Record<'_>),
         history: History,
-    ) -> Payload<'a>;
+    ) -> Interleaved<'a>;
 
     /// Returns whether [`Self::encode`] adds facts that differ between equal messages, such as
     /// their positions.

@@ -5,6 +5,7 @@
 //!
 //! A batch whose copies exceed a turn is paused until the node has room for more.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
@@ -25,7 +26,7 @@ use crate::dialect::Dialect as _;
 use crate::dialect::service_bus::condition::entity_not_found;
 use crate::dialect::service_bus::{Place, PlaceKind, ServiceBus, access, arrival};
 use crate::fault::{Fault, Handled};
-use crate::publish::publish_converted;
+use crate::publish::{convert_message, publish_converted};
 use crate::receipt::TransactionId;
 use crate::shared::{Context, Shared};
 
@@ -74,8 +75,9 @@ impl<T> Outbox<T> {
         let mut n_scheduled = 0;
         for payload in messages.clone().skip(1) {
             let payload = arrival::normalize(payload);
+            let joined = OnceCell::new();
             let (_, scheduled) =
-                prepare(&payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
+                prepare(&payload, &self.place, &mut cx.shared.inbound, &joined, cx.broker, cx.now)?;
             n_scheduled += usize::from(scheduled.is_some());
         }
         if n_scheduled > 0 {
@@ -179,7 +181,9 @@ impl<T> Outbox<T> {
         let Shared { client, inbound, transactions, .. } = &mut *cx.shared;
         let work = transaction.map(|id| transactions.enter(id, cx.now)).transpose()?;
         let payload = arrival::normalize(payload);
-        let (converted, scheduled) = prepare(&payload, &self.place, inbound, cx.broker, cx.now)?;
+        let joined = OnceCell::new();
+        let (converted, scheduled) =
+            prepare(&payload, &self.place, inbound, &joined, cx.broker, cx.now)?;
         if is_first && scheduled.is_some() {
             admit_scheduled(1, &self.place, client, &*cx.broker)?;
         }
@@ -189,7 +193,8 @@ impl<T> Outbox<T> {
         };
         let message = (&self.address[..], &converted, sections);
         let parts = (client, stats);
-        publish_converted(&mut self.publisher, message, None, parts, work, cx.broker, cx.now)
+        let owner = joined.get();
+        publish_converted(&mut self.publisher, message, owner, parts, work, cx.broker, cx.now)
             .map_err(|error| match ErrorReply::from(error) {
                 reply if reply.code == ReplyCode::NOT_FOUND => entity_not_found(&self.place.name),
                 reply if reply.code == ReplyCode::PRECONDITION_FAILED => {
@@ -249,6 +254,7 @@ fn prepare<'a>(
     payload: &'a [u8],
     place: &Place,
     inbound: &'a mut Inbound,
+    joined: &'a OnceCell<Bytes>,
     broker: &mut impl Broker,
     now: Timestamp,
 ) -> Handled<(Converted<'a>, Option<(u64, SectionsBuf)>)> {
@@ -260,8 +266,7 @@ fn prepare<'a>(
         marks_empty_group: place.may_have_sessions,
         ..InboundOptions::default()
     };
-    let converted = inbound.convert(&message, &options);
-    let converted = converted.map_err(|it| Fault::link(it.condition(), it.to_string()))?;
+    let converted = convert_message(&message, &options, inbound, joined)?;
     // Further routing keys would reach queues that the token does not cover.
     if !converted.cc.is_empty() {
         return Err(Fault::link(NOT_ALLOWED, "The annotation x-cc is not supported."));

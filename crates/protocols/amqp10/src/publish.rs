@@ -1,7 +1,9 @@
 //! Passes a converted message to the frontend's publisher, or to its transaction. Hot path.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
-use leveret_amqp10::Converted;
+use leveret_amqp10::{BodyKind, Converted, Inbound, InboundOptions, Message};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{
     ChannelStats, ClientState, PublishContext, PublishError, PublishHooks, Publisher, Staged,
@@ -10,7 +12,32 @@ use leveret_frontend::{
 use leveret_model::record::sections::Sections;
 use leveret_model::{BODY_BY_REFERENCE, Body, NewRecord, Timestamp};
 
+use crate::fault::{Fault, Handled};
 use crate::transactions::Work;
+
+/// Converts a message. A large body of several data sections is put into the empty `joined`, which
+/// queues can keep without a further copy.
+#[inline]
+pub(crate) fn convert_message<'a>(
+    message: &Message<'a>,
+    options: &InboundOptions,
+    inbound: &'a mut Inbound,
+    joined: &'a OnceCell<Bytes>,
+) -> Handled<Converted<'a>> {
+    let body = message.body;
+    let is_split = body.kind() == BodyKind::Data && body.only_data().is_none();
+    let converted = if is_split && body.encoded().len() >= BODY_BY_REFERENCE {
+        let joined = joined.get_or_init(|| {
+            let mut bytes: Vec<u8> = Vec::with_capacity(body.data().map(<[u8]>::len).sum());
+            body.data().for_each(|payload| bytes.extend_from_slice(payload));
+            Bytes::from(bytes)
+        });
+        inbound.convert_joined(message, Some(&joined[..]), options)
+    } else {
+        inbound.convert(message, options)
+    };
+    converted.map_err(|it| Fault::link(it.condition(), it.to_string()))
+}
 
 /// Publishes a converted message to an address, with these extension sections, or stages it in a
 /// transaction.

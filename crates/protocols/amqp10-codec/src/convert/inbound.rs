@@ -154,6 +154,21 @@ impl Inbound {
         message: &Message<'a>,
         options: &InboundOptions,
     ) -> Result<Converted<'a>, InboundError> {
+        self.convert_joined(message, None, options)
+    }
+
+    /// Like [`Self::convert`]. `joined` has the payloads of all data sections, if the caller keeps
+    /// those in a buffer of its own.
+    ///
+    /// # Errors
+    /// See [`InboundError`].
+    #[doc(hidden)]
+    pub fn convert_joined<'a>(
+        &'a mut self,
+        message: &Message<'a>,
+        joined: Option<&'a [u8]>,
+        options: &InboundOptions,
+    ) -> Result<Converted<'a>, InboundError> {
         let head = &message.head;
         check_size(head_bytes(&message.encoded))?;
         let cc = check_annotations(head.annotations, options)?;
@@ -179,10 +194,11 @@ impl Inbound {
         assert!(written.is_ok(), "strings beyond 255 bytes were left out");
         check_size(self.properties.len())?;
 
-        let body = match message.body.only_data() {
+        let body = match message.body.only_data().or(joined) {
             Some(payload) => payload,
             None if is_data => {
                 self.body.clear();
+                self.body.reserve(message.body.encoded().len());
                 message.body.data().for_each(|payload| self.body.extend_from_slice(payload));
                 &self.body
             }

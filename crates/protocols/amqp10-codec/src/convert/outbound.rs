@@ -89,10 +89,60 @@ impl<'a> Payload<'a> {
     }
 }
 
+/// An encoded message that borrows its body even if that has several data sections.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Interleaved<'a> {
+    /// The sections before the body, and the heads of all data sections.
+    pub prefix: &'a [u8],
+    /// All of the record's body.
+    pub body: &'a [u8],
+    /// The end of each data section but the last. The message has `prefix` and then `body` up to
+    /// each cut in turn, and then the rest of both.
+    pub cuts: &'a [Cut],
+    /// The bytes after the last data section.
+    pub suffix: &'a [u8],
+}
+
+/// A position between two data sections of an [`Interleaved`] message.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cut {
+    /// The bytes of the prefix before it.
+    pub prefix: usize,
+    /// The bytes of the body before it.
+    pub body: usize,
+}
+
+impl Interleaved<'_> {
+    /// Returns a copy of the message.
+    #[must_use]
+    pub fn concat(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.prefix.len() + self.body.len() + self.suffix.len());
+        let last = Cut { prefix: self.prefix.len(), body: self.body.len() };
+        let mut from = Cut::default();
+        for to in self.cuts.iter().copied().chain([last]) {
+            out.extend_from_slice(&self.prefix[from.prefix..to.prefix]);
+            out.extend_from_slice(&self.body[from.body..to.body]);
+            from = to;
+        }
+        out.extend_from_slice(self.suffix);
+        out
+    }
+}
+
+impl<'a> From<Payload<'a>> for Interleaved<'a> {
+    #[inline]
+    fn from(Payload { prefix, body, suffix }: Payload<'a>) -> Self {
+        Self { prefix, body, cuts: &[], suffix }
+    }
+}
+
 /// Converts records to messages, and keeps its buffers from one to the next.
 #[derive(Debug, Default)]
 pub struct Outbound {
     prefix: Vec<u8>,
+    cuts: Vec<Cut>,
     /// The size of the sections before the body in `prefix`, if they would precede any body.
     repeatable_bytes: Option<usize>,
     to_basic: ToBasic,
@@ -124,24 +174,48 @@ impl Outbound {
         additions: &Additions<'_>,
     ) -> Payload<'a> {
         let mut body = stored.body;
-        let mut suffix = &[][..];
-        match self.put_head(stored, additions) {
-            Shape::Data => put_data_head(&mut self.prefix, body.len()),
-            Shape::Encoded => {}
-            Shape::Sent(section) => {
-                let is_split = section.data_heads().nth(1).is_some();
-                for (head, len) in section.data_heads() {
-                    self.prefix.extend_from_slice(head);
-                    if is_split {
-                        let payload;
-                        (payload, body) = body.split_at(len);
-                        self.prefix.extend_from_slice(payload);
-                    }
-                }
-                suffix = section.footer;
-            }
+        let suffix = self.put_prefix(stored, additions);
+        if !self.cuts.is_empty() {
+            let sections =
+                Interleaved { prefix: &self.prefix, body, cuts: &self.cuts, suffix: &[] };
+            self.prefix = sections.concat();
+            body = &[];
         }
         Payload { prefix: &self.prefix, body, suffix }
+    }
+
+    /// Like [`Self::convert`], but never copies the body.
+    #[doc(hidden)]
+    #[inline]
+    pub fn interleave<'a>(
+        &'a mut self,
+        stored: &Stored<'a>,
+        additions: &Additions<'_>,
+    ) -> Interleaved<'a> {
+        let suffix = self.put_prefix(stored, additions);
+        Interleaved { prefix: &self.prefix, body: stored.body, cuts: &self.cuts, suffix }
+    }
+
+    /// Replaces `prefix` and `cuts` with those of an [`Interleaved`], and returns its suffix.
+    #[inline]
+    fn put_prefix<'a>(&mut self, stored: &Stored<'a>, additions: &Additions<'_>) -> &'a [u8] {
+        self.cuts.clear();
+        match self.put_head(stored, additions) {
+            Shape::Data => put_data_head(&mut self.prefix, stored.body.len()),
+            Shape::Encoded => {}
+            Shape::Sent(section) => {
+                let mut body = 0;
+                for (index, (head, len)) in section.data_heads().enumerate() {
+                    if index > 0 {
+                        self.cuts.push(Cut { prefix: self.prefix.len(), body });
+                    }
+                    self.prefix.extend_from_slice(head);
+                    body += len;
+                }
+                return section.footer;
+            }
+        }
+        &[]
     }
 
     /// Converts a record that differs only in its body from that of the last [`Self::convert`],
@@ -167,6 +241,7 @@ impl Outbound {
     pub fn release(&mut self) {
         release(&mut self.prefix);
         release(&mut self.properties);
+        self.cuts = Vec::new();
         self.repeatable_bytes = None;
         self.to_basic.release();
     }

@@ -10,7 +10,7 @@ use leveret_amqp10::condition::{
     INVALID_FIELD, NOT_IMPLEMENTED, PRECONDITION_FAILED, RESOURCE_LIMIT_EXCEEDED,
 };
 use leveret_amqp10::{
-    Additions, Attach, Converted, DeliveryState, MapBuf, Modified, Outbound, Payload, Stored,
+    Additions, Attach, Converted, DeliveryState, Interleaved, MapBuf, Modified, Outbound, Stored,
     Value, to_table,
 };
 use leveret_codec::{Properties, SHORT_STRING_MAX};
@@ -73,7 +73,7 @@ impl Dialect for RabbitMq {
         converter: &'a mut Outbound,
         (stored, _): (&Stored<'a>, &Record<'_>),
         History { is_redelivered, n_failed, .. }: History,
-    ) -> Payload<'a> {
+    ) -> Interleaved<'a> {
         let has_died = || {
             Properties::new(stored.properties)
                 .headers()
@@ -82,7 +82,7 @@ impl Dialect for RabbitMq {
         let first_acquirer = !is_redelivered && n_failed == 0 && !has_died();
         let additions =
             Additions { delivery_count: n_failed, first_acquirer, ..Additions::default() };
-        converter.convert(stored, &additions)
+        converter.interleave(stored, &additions)
     }
 
     fn marks_each_message(&self) -> bool {

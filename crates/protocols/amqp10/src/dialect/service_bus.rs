@@ -26,7 +26,7 @@ pub(crate) mod tokens;
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
-use leveret_amqp10::{Attach, Converted, DeliveryState, MapBuf, Outbound, Payload, Stored};
+use leveret_amqp10::{Attach, Converted, DeliveryState, Interleaved, MapBuf, Outbound, Stored};
 use leveret_frontend::RefusalReason;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_model::{ChannelKey, Record, Timestamp};
@@ -154,7 +154,7 @@ impl Dialect for ServiceBus {
         converter: &'a mut Outbound,
         (stored, record): (&Stored<'a>, &Record<'_>),
         history: History,
-    ) -> Payload<'a> {
+    ) -> Interleaved<'a> {
         message::encode(converter, stored, &message::Facts::of_delivery(record, history))
     }
 

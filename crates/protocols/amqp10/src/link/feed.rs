@@ -291,7 +291,8 @@ impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
             && self.repeatable.is_some_and(|last| is_alike(&last, &record))
             && let Some(payload) = self.converter.repeat(record.body().bytes())
         {
-            return self.sender.send(Parts::of_record(Some(tag), payload, &record), self.wire);
+            let parts = Parts::of_record(Some(tag), payload.into(), &record);
+            return self.sender.send(parts, self.wire);
         }
         self.send(consumer, message);
         let may_repeat = !self.plan.is_stream && !self.wire.terms.dialect.marks_each_message();

@@ -2,6 +2,8 @@
 //!
 //! This is on the hot path. Only a body that queues store by reference is allocated.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Converted, DeliveryState, Error, Inbound, InboundOptions, Message};
@@ -17,7 +19,7 @@ use super::run::TransferRun;
 use crate::channel::Channel;
 use crate::dialect::{Dialect, Route};
 use crate::fault::{Fault, Handled};
-use crate::publish::publish_converted;
+use crate::publish::{convert_message, publish_converted};
 use crate::receipt::{Receipt, TransactionId, put_outcome, reject};
 use crate::shared::{Context, Shared};
 
@@ -96,9 +98,10 @@ impl Publishing {
         };
         let plain = Inbound::convert_plain(payload, &InboundOptions::default());
         let may_begin_run = plain.is_some() && payload.len() < BODY_BY_REFERENCE;
+        let joined = OnceCell::new();
         let converted = match plain {
             Some(converted) => converted,
-            None => convert(payload, inbound)?,
+            None => convert(payload, inbound, &joined)?,
         };
         let address = match self.route.address(&converted, terms.dialect, address) {
             Ok(address) => address,
@@ -111,7 +114,7 @@ impl Publishing {
         let published = publish_converted(
             &mut self.publisher,
             message,
-            assembled,
+            joined.get().or(assembled),
             parts,
             work,
             cx.broker,
@@ -233,9 +236,12 @@ impl Route {
 
 /// A decoded message is large, so it stays out of the caller's stack frame.
 #[inline(never)]
-fn convert<'a>(payload: &'a [u8], inbound: &'a mut Inbound) -> Handled<Converted<'a>> {
-    let converted = inbound.convert(&Message::decode(payload)?, &InboundOptions::default());
-    converted.map_err(|it| Fault::link(it.condition(), it.to_string()))
+fn convert<'a>(
+    payload: &'a [u8],
+    inbound: &'a mut Inbound,
+    joined: &'a OnceCell<Bytes>,
+) -> Handled<Converted<'a>> {
+    convert_message(&Message::decode(payload)?, &InboundOptions::default(), inbound, joined)
 }
 
 /// Answers a message that was just staged. A pre-settled one that has failed fails the commit.

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use leveret_amqp10::{Delivery, Payload, Stored};
+use leveret_amqp10::{Cut, Delivery, Interleaved, Stored};
 use leveret_amqp10_records::stored_form;
 use leveret_frontend::Output;
 use leveret_model::{BODY_BY_REFERENCE, Body, Record};
@@ -54,6 +54,8 @@ pub(super) struct Parts<'a> {
     tag: Option<u64>,
     prefix: &'a [u8],
     body: Body<'a>,
+    /// See [`Interleaved::cuts`].
+    cuts: &'a [Cut],
     suffix: &'a [u8],
 }
 
@@ -62,6 +64,7 @@ struct Held {
     tag: Option<u64>,
     prefix: Vec<u8>,
     body: Bytes,
+    cuts: Vec<Cut>,
     suffix: Vec<u8>,
 }
 
@@ -85,14 +88,18 @@ pub(crate) fn stored<'a>(record: &Record<'a>, properties: &'a [u8]) -> Stored<'a
 impl<'a> Parts<'a> {
     /// Refers to the record's body if the payload has all of it.
     #[inline]
-    pub(super) fn of_record(tag: Option<u64>, payload: Payload<'a>, record: &Record<'a>) -> Self {
-        let Payload { prefix, body, suffix } = payload;
+    pub(super) fn of_record(
+        tag: Option<u64>,
+        payload: Interleaved<'a>,
+        record: &Record<'a>,
+    ) -> Self {
+        let Interleaved { prefix, body, cuts, suffix } = payload;
         let body = if body.len() == record.body_len() { record.body() } else { Body::Inline(body) };
-        Self { tag, prefix, body, suffix }
+        Self { tag, prefix, body, cuts, suffix }
     }
 
     pub(super) fn of_bytes(message: &'a [u8]) -> Self {
-        Self { tag: None, prefix: message, body: Body::Inline(&[]), suffix: &[] }
+        Self { tag: None, prefix: message, body: Body::Inline(&[]), cuts: &[], suffix: &[] }
     }
 
     #[inline]
@@ -103,7 +110,7 @@ impl<'a> Parts<'a> {
     /// Appends `len` bytes from `offset` on.
     #[inline]
     fn put(&self, offset: usize, len: usize, out: &mut Output) {
-        if let (Body::Inline(body), []) = (self.body, self.suffix)
+        if let (Body::Inline(body), [], []) = (self.body, self.cuts, self.suffix)
             && len == self.len()
         {
             let buffer = out.buf();
@@ -113,13 +120,24 @@ impl<'a> Parts<'a> {
         let within = |start: usize, n: usize| {
             offset.saturating_sub(start).min(n)..(offset + len).saturating_sub(start).min(n)
         };
-        out.buf().extend_from_slice(&self.prefix[within(0, self.prefix.len())]);
-        let part = within(self.prefix.len(), self.body.len());
-        match self.body {
-            Body::Shared(body) if part.len() >= BODY_BY_REFERENCE => {
-                out.push_shared(body.slice(part))
+        let n_passed = self.cuts.partition_point(|cut| cut.prefix + cut.body <= offset);
+        let mut from = self.cuts[..n_passed].last().copied().unwrap_or_default();
+        let last = Cut { prefix: self.prefix.len(), body: self.body.len() };
+        for to in self.cuts[n_passed..].iter().copied().chain([last]) {
+            let head = &self.prefix[from.prefix..to.prefix];
+            out.buf().extend_from_slice(&head[within(from.prefix + from.body, head.len())]);
+            let part = within(to.prefix + from.body, to.body - from.body);
+            let part = from.body + part.start..from.body + part.end;
+            match self.body {
+                Body::Shared(body) if part.len() >= BODY_BY_REFERENCE => {
+                    out.push_shared(body.slice(part))
+                }
+                body => out.buf().extend_from_slice(&body.bytes()[part]),
             }
-            body => out.buf().extend_from_slice(&body.bytes()[part]),
+            if to.prefix + to.body >= offset + len {
+                break;
+            }
+            from = to;
         }
         if !self.suffix.is_empty() {
             let start = self.prefix.len() + self.body.len();
@@ -129,18 +147,18 @@ impl<'a> Parts<'a> {
 }
 
 impl Held {
-    fn new(Parts { tag, prefix, body, suffix }: Parts<'_>) -> Self {
+    fn new(Parts { tag, prefix, body, cuts, suffix }: Parts<'_>) -> Self {
         let body = match body {
             Body::Shared(body) => body.clone(),
             Body::Inline(body) => Bytes::copy_from_slice(body),
         };
-        Self { tag, prefix: prefix.to_vec(), body, suffix: suffix.to_vec() }
+        Self { tag, prefix: prefix.to_vec(), body, cuts: cuts.to_vec(), suffix: suffix.to_vec() }
     }
 
     fn parts(&self) -> Parts<'_> {
         let prefix = &self.prefix;
         let suffix = &self.suffix;
-        Parts { tag: self.tag, prefix, body: Body::Shared(&self.body), suffix }
+        Parts { tag: self.tag, prefix, body: Body::Shared(&self.body), cuts: &self.cuts, suffix }
     }
 }
 
@@ -282,5 +300,55 @@ impl Sender {
             self.last_settled = message.tag;
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::OnceCell;
+    use std::io::IoSlice;
+
+    use leveret_amqp10::{
+        Additions, Converted, Inbound, InboundOptions, Message, Outbound, put_data,
+    };
+
+    use super::*;
+    use crate::publish::convert_message;
+
+    #[test]
+    fn data_sections_are_joined_once_and_sent_from_that_buffer() {
+        let mut sent: Vec<u8> = Vec::new();
+        for (byte, len) in [(1, BODY_BY_REFERENCE), (2, 0), (3, 7), (4, BODY_BY_REFERENCE)] {
+            put_data(&mut sent, &vec![byte; len]);
+        }
+        sent.extend_from_slice(b"\0\x53\x78\x40");
+        let message = Message::decode(&sent).unwrap();
+        let mut inbound = Inbound::default();
+        let joined = OnceCell::new();
+        let Converted { properties, body, section, .. } =
+            convert_message(&message, &InboundOptions::default(), &mut inbound, &joined).unwrap();
+        let owner = joined.get().unwrap();
+        let stored = Stored { properties, body, section, ..Stored::default() };
+        let mut outbound = Outbound::default();
+        let Interleaved { prefix, body, cuts, suffix } =
+            outbound.interleave(&stored, &Additions::default());
+        assert_eq!(body.as_ptr_range(), owner.as_ptr_range());
+
+        let held = Held::new(Parts { tag: None, prefix, body: Body::Shared(owner), cuts, suffix });
+        let parts = held.parts();
+        for step in [1, 5, 512, parts.len()] {
+            let mut out = Output::new();
+            for offset in (0..parts.len()).step_by(step) {
+                parts.put(offset, step.min(parts.len() - offset), &mut out);
+            }
+            let mut slices = [IoSlice::new(&[]); 8];
+            let n_slices = out.chunks(&mut slices);
+            let slices = &slices[..n_slices];
+            let bytes = Vec::from_iter(slices.iter().flat_map(|it| it.iter().copied()));
+            assert_eq!(bytes.len(), parts.len());
+            assert!(bytes.ends_with(&sent));
+            let is_shared = slices.iter().any(|it| it.as_ptr() == owner.as_ptr());
+            assert_eq!(is_shared, step == parts.len());
+        }
     }
 }

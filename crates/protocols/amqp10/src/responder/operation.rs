@@ -455,7 +455,7 @@ impl<B: Broker> Operation<'_, '_, B> {
             let stored = stored(&record, record.properties());
             let payload = message::encode(&mut self.cx.shared.outbound, &stored, &facts);
             entries.push(MapBuf::new(|entry| {
-                entry.string_entry("message", Value::Binary(&payload.parts().concat()));
+                entry.string_entry("message", Value::Binary(&payload.concat()));
                 if let Some((token, _)) = facts.lock {
                     entry.string_entry("lock-token", Value::Uuid(token.to_uuid()));
                 }

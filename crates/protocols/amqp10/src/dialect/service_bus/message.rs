@@ -1,6 +1,6 @@
 //! Encodes a message with the annotations and properties that Service Bus adds.
 
-use leveret_amqp10::{Additions, Outbound, Payload, Stored, Value};
+use leveret_amqp10::{Additions, Interleaved, Outbound, Stored, Value};
 use leveret_codec::{Properties, TableView};
 use leveret_frontend::message_ttl;
 use leveret_model::annotation::{DESCRIPTION_HEADER, REASON_HEADER};
@@ -48,7 +48,7 @@ pub(crate) fn encode<'a>(
     converter: &'a mut Outbound,
     stored: &Stored<'a>,
     facts: &Facts,
-) -> Payload<'a> {
+) -> Interleaved<'a> {
     let state = match facts.state {
         State::Active => 0,
         State::Deferred => 1,
@@ -80,7 +80,7 @@ pub(crate) fn encode<'a>(
         default_message_id: Some(&id[..]),
         lifetime: imposed_lifetime(stored, facts),
     };
-    converter.convert(stored, &additions)
+    converter.interleave(stored, &additions)
 }
 
 /// Returns the start and the end of the time to live, if the entity has set or shortened it.
@@ -161,7 +161,7 @@ mod tests {
             (&b"\x01\x00\x045001"[..], (Some(5001), None)),
         ] {
             let stored = Stored { properties, body: b"a", ..Stored::default() };
-            let bytes = encode(&mut Outbound::default(), &stored, &facts).parts().concat();
+            let bytes = encode(&mut Outbound::default(), &stored, &facts).concat();
             let head = Message::decode(&bytes).unwrap().head;
             assert_eq!((head.header.ttl, head.properties.absolute_expiry_time), expected);
             assert!(!head.properties.message_id.is_null());
