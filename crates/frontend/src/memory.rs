@@ -82,7 +82,7 @@ impl MemoryLimits {
     }
 
     /// Returns the most that a member of a cluster may count. Beside its own reservations, it has
-    /// to take what its peers have credit for, and holds that both in a log and in a queue.
+    /// to take what its peers have credit for, which a leader holds in a log and in a queue.
     #[doc(hidden)]
     #[must_use]
     pub fn member_peak(self) -> usize {
@@ -311,6 +311,13 @@ impl MemoryBudget {
         // Another holder may be the largest now.
         self.wake_admissible();
         Tracked::wrap(charge, bytes)
+    }
+
+    /// Like [`Self::track`], for a body that the caller counts. A huge one still prolongs the turn.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn track_turn(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        Tracked::wrap(self.charge(MemoryUse::Messages, 0), bytes)
     }
 
     /// Returns an empty reservation, whose place in line is behind all existing ones.

@@ -130,6 +130,8 @@ impl QueueMemory {
         let pageable = if is_paging || !was_tried { used } else { 0 };
         // Large messages have waited for their room, but the copies of small ones have not.
         let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
+        // Those that a queue shares with its log count as part of the log.
+        let large = large.max(large_bytes.min(large + budget.used_for(MemoryUse::Logs)));
         let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
         let room = left(limits.total + limits.largest_without_turn(), pageable)
             .min(left(short_from, pageable.saturating_sub(large)));

@@ -8,7 +8,7 @@ use leveret_frontend::memory::MemoryBudget;
 
 /// The size from which bodies are slices of the bytes that they came in. A slice keeps the small
 /// messages beside it alive, which then matters little.
-const SHARED_BYTES_MIN: usize = 1 << 20;
+pub(super) const SHARED_BYTES_MIN: usize = 1 << 20;
 
 /// Returns `bytes` for a decoder to take slices of, if they are large enough for that.
 pub(super) fn shareable(bytes: &Arc<[u8]>) -> Option<Bytes> {

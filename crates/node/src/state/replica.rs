@@ -13,6 +13,7 @@ mod holdings;
 mod incoming;
 mod leadership;
 mod lifecycle;
+mod loans;
 mod log_memory;
 mod manual_sync;
 mod outgoing;
@@ -649,7 +650,7 @@ impl ReplicaDriver {
             queue,
             applied,
             leadership.start(),
-            self.log_memory.memory(),
+            &mut self.log_memory,
         );
         if self.applier.has_failed() {
             return;
@@ -689,13 +690,7 @@ impl ReplicaDriver {
         let commit = self.log.commit();
         match &mut self.state {
             ReplicaState::Following { applied } | ReplicaState::Receiving { applied, .. } => {
-                self.applier.apply(
-                    self.log.log(),
-                    queue,
-                    applied,
-                    commit,
-                    self.log_memory.memory(),
-                );
+                self.applier.apply(self.log.log(), queue, applied, commit, &mut self.log_memory);
                 queue.mark_visible(commit, now, fx);
             }
             ReplicaState::Leading { .. } => {}

@@ -192,6 +192,18 @@ fn publishes_to_an_unavailable_queue_leave_room_for_other_queues() {
 }
 
 #[test]
+fn follower_that_takes_over_large_messages_stays_within_its_peak() {
+    let case = "1798972004125:Burst,ChangePolicy,Deduplicates,DeduplicationExchange,Delete,\
+                ExclusiveQueue,FanoutExchange,Get,LargeMessages,MirroredAllQueue,MoveLeader,\
+                PageOut,Paging,RejectAll,ResetConnection,Retry,SlowDisk,SmallBudget,SmallLimits,\
+                Transactions,Witness:0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,24,25,26,27,29,30,32,33,\
+                34,35,36,37,38,39,40,41,42,44,45,46,47,48,49,50,51,52,53,54,55,56,57,58,59,60,61,\
+                62,63,64,65,66,67,68,69,70,71,72,73,74,75,76,77,78,79,80,81,82,83,84,85,86,87,88,\
+                89,91,92,93,94,95,96,97,102,109,121";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn stomp_frames_behind_a_large_one_survive_an_alarm() {
     let case = "1798921000691:Alarm,Burst,DirectExchange,LargeMessages,SmallBudget,Stomp,\
                 StreamQueue,TransientMessages:0,5,6";

@@ -2,11 +2,12 @@
 
 use std::task::Waker;
 
+use bytes::Bytes;
 use leveret_amqp10::{Begin, Close, Open, Transfer, put_data};
 use leveret_cluster::metadata::NodeRole;
-use leveret_engine::{QueueId, Table, Timestamp};
+use leveret_engine::{Body, NewRecord, QueueId, Table, Timestamp};
 use leveret_frontend::Answer;
-use leveret_frontend::contract::Call;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::memory::{Admission, Charge, MemoryLimits, MemoryUse, StalledPublishes};
 use leveret_protocol_amqp10::testing::{WIDE, login, sender};
 use leveret_protocol_amqp10::{Connection, Settings, Transport};
@@ -235,6 +236,36 @@ fn nodes_that_are_full_of_their_own_uploads_do_not_wait_for_each_other() {
     let _uploads = [0, 1, 2].map(fill);
     let mut clients = Vec::from_iter((0..3).flat_map(|at| publishers(&world, at, queues[at])));
     assert_eq!(n_confirmed(&mut world, &mut clients), 24);
+}
+
+#[test]
+fn follower_counts_a_body_in_its_log_and_its_queue_once() {
+    for bytes in [300_000, 2 << 20] {
+        let mut world = World::new(3, 1);
+        world.set_policy("q", &[("ha-mode", text("all"))]);
+        let queue = world.declare(0, "q");
+        wait_in_sync(&mut world, queue);
+        let mut client = Client::new(world.node(0).unwrap(), world.time());
+        let large = Bytes::from(vec![0; bytes]);
+        for body in [Body::Shared(&large), Body::Inline(b"brings the commit index")] {
+            let record = NewRecord {
+                address: b"\x00\x01q",
+                properties: &[0, 0],
+                persistent: true,
+                priority: 0,
+                expires_at: None,
+                body,
+            };
+            client.now = world.time();
+            client.turn(|broker| broker.publish(queue, &record, None));
+            world.pump();
+            world.run_for(100);
+        }
+        let follower = world.node(1).unwrap();
+        let cell = follower.state().queues().get(queue).unwrap();
+        assert!(cell.queue.lock().memory() >= bytes);
+        assert_eq!(follower.memory().used() / bytes, 1);
+    }
 }
 
 #[test]

@@ -9,10 +9,13 @@ use leveret_engine::Corrupt;
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, read_ops, read_ops_sharing};
 use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
-use leveret_frontend::memory::MemoryBudget;
 use smallvec::SmallVec;
 
+use super::log_memory::LogMemory;
 use crate::state::received::shareable;
+
+/// The ops of one entry.
+pub(crate) type EntryOps = SmallVec<[(OpIndex, QueueOp); 1]>;
 
 /// Applies entries, and tells the queue which commit records hold their blocks.
 #[derive(Debug, Default)]
@@ -36,23 +39,17 @@ impl EntryApplier {
         queue: &mut Queue,
         applied: &mut OpIndex,
         upto: OpIndex,
-        memory: Option<&Arc<MemoryBudget>>,
+        memory: &mut LogMemory,
     ) {
         while *applied < upto {
             let index = OpIndex(applied.0 + 1);
             let Some(entry) = log.get(index) else { break };
-            let Ok(mut ops) = decode_entry_ops(entry) else {
+            let Ok(mut ops) = memory.decode(index, entry) else {
                 self.has_failed = true;
                 return;
             };
             join_refusal(&mut ops);
-            for (index, mut op) in ops {
-                if let Some(memory) = memory
-                    && let QueueOp::Publish { block, .. } | QueueOp::Refuse { block, .. } = &mut op
-                    && let Some(block) = Arc::get_mut(block)
-                {
-                    block.wrap_bodies(|body| memory.track(body));
-                }
+            for (index, op) in ops {
                 queue.apply_op(index, op);
             }
             queue.log_mut().skip_op(index);
@@ -79,7 +76,7 @@ impl EntryApplier {
 }
 
 /// Restores a refusal from the two ops that encode it, so that it does not count as a publish.
-fn join_refusal(ops: &mut SmallVec<[(OpIndex, QueueOp); 1]>) {
+fn join_refusal(ops: &mut EntryOps) {
     if let [(_, QueueOp::Publish { first, at, block }), (_, QueueOp::Die { .. })] = ops.as_slice() {
         let refusal = QueueOp::Refuse { first: *first, at: *at, block: Arc::clone(block) };
         ops.truncate(1);
@@ -88,9 +85,7 @@ fn join_refusal(ops: &mut SmallVec<[(OpIndex, QueueOp); 1]>) {
 }
 
 /// Decodes the ops of a log entry. The bodies of a large one share its bytes.
-pub(crate) fn decode_entry_ops(
-    entry: &Entry,
-) -> Result<SmallVec<[(OpIndex, QueueOp); 1]>, Corrupt> {
+pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<EntryOps, Corrupt> {
     let Payload::Op(op) = &entry.payload else { return Ok(SmallVec::new()) };
     match shareable(&op.bytes) {
         Some(shared) => read_ops_sharing(&shared).collect(),

@@ -5,9 +5,13 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::{OpLog, Write, WriteKind};
+use leveret_cluster::replication::{Entry, OpLog, Write, WriteKind};
+use leveret_engine::Corrupt;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
+
+use super::applier::{EntryOps, decode_entry_ops};
+use super::loans::Loans;
 
 /// The charge of one log. It allocates only while the log has ops.
 #[derive(Debug, Default)]
@@ -16,6 +20,8 @@ pub(super) struct LogMemory(Option<Box<Counted>>);
 #[derive(Debug)]
 struct Counted {
     memory: Arc<MemoryBudget>,
+    /// Dropped before the charge, so that the bodies count without a gap.
+    loans: Loans,
     charge: Charge,
     /// The op up to which this log was last asked to compact.
     last_compaction: Option<OpIndex>,
@@ -36,7 +42,8 @@ impl LogMemory {
         if self.0.is_none() && log.op_bytes() > 0 {
             let charge = memory.charge(MemoryUse::Logs, 0);
             let memory = Arc::clone(memory);
-            self.0 = Some(Box::new(Counted { memory, charge, last_compaction: None }));
+            let loans = Loans::default();
+            self.0 = Some(Box::new(Counted { memory, loans, charge, last_compaction: None }));
         }
         self.resize(log);
     }
@@ -47,9 +54,12 @@ impl LogMemory {
         self.resize(log);
     }
 
-    /// Returns the budget, if any op counts in it.
-    pub(super) fn memory(&self) -> Option<&Arc<MemoryBudget>> {
-        self.0.as_ref().map(|counted| &counted.memory)
+    /// Decodes an entry for the queue. Its large bodies count in the budget if the log does.
+    pub(super) fn decode(&mut self, index: OpIndex, entry: &Entry) -> Result<EntryOps, Corrupt> {
+        match &mut self.0 {
+            Some(counted) => counted.loans.decode(index, entry, &counted.memory),
+            None => decode_entry_ops(entry),
+        }
     }
 
     pub(super) fn last_compaction(&self) -> Option<OpIndex> {
@@ -66,6 +76,7 @@ impl LogMemory {
         if log.op_bytes() == 0 {
             self.0 = None;
         } else if let Some(counted) = &mut self.0 {
+            counted.loans.follow(log);
             counted.charge.resize(log.op_bytes());
         }
     }
@@ -74,7 +85,7 @@ impl LogMemory {
 #[cfg(test)]
 mod tests {
     use leveret_cluster::ids::{Epoch, Position};
-    use leveret_cluster::replication::{Entry, OpBytes, Payload, WriteTicket};
+    use leveret_cluster::replication::{OpBytes, Payload, WriteTicket};
 
     use super::*;
 
@@ -101,6 +112,6 @@ mod tests {
         log.compact(OpIndex(3));
         counted.note_compaction(OpIndex(3), &log);
         assert_eq!(memory.used_for(MemoryUse::Logs), 0);
-        assert!(counted.memory().is_none());
+        assert!(counted.0.is_none());
     }
 }
