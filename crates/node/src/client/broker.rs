@@ -377,7 +377,8 @@ impl Broker for NodeBroker<'_, '_> {
         {
             mail.waiting_close = Some(channel);
         }
-        mail.waiting_close.is_some()
+        // The proxy keeps the publishes of a client that no longer awaits the answer.
+        mail.waiting_close.is_some() && !self.handle.presence.has_left()
     }
 
     fn is_in_local_log(&mut self, queue: QueueId) -> bool {

@@ -307,9 +307,6 @@ impl<P: Protocol> ClientSession<P> {
         if self.awaits_turn() {
             self.continue_publishing(now);
         }
-        if let Some(channel) = self.local.waiting_close {
-            self.continue_close(channel, now);
-        }
         self.ready.append(&mut self.mail.ready);
         for retry in std::mem::take(&mut self.mail.retries) {
             self.retry(retry, now);
@@ -323,6 +320,9 @@ impl<P: Protocol> ClientSession<P> {
             if let Some(events) = from_close {
                 self.handle_close(events, now);
             }
+        }
+        if let Some(channel) = self.local.waiting_close {
+            self.continue_close(channel, now);
         }
         if self.held_close.deadline().is_some() && !self.delays_close(now) {
             let closes = self.held_close.take();

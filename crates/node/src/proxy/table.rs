@@ -138,6 +138,10 @@ impl ProxyState {
         })
     }
 
+    pub(super) fn has_unconfirmed(&self, connection: ConnectionId) -> bool {
+        self.producers.get(&connection).is_some_and(|producer| !producer.is_done())
+    }
+
     /// Records an unacked message that a client fetched with `basic.get`.
     pub(super) fn note_fetched(&mut self, position: Seq) {
         self.earlier.insert(position.0..position.0 + 1);

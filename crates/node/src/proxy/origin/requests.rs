@@ -32,8 +32,8 @@ use crate::proposals::Deletions;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, declare_counts,
-    decode_delivery, unpack_received,
+    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Service, Turn,
+    declare_counts, decode_delivery, unpack_received,
 };
 use crate::stats::log_purge;
 
@@ -504,9 +504,14 @@ impl Requester {
         self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: vec![settled] });
     }
 
-    /// Returns whether a connection has unconfirmed publishes or open requests.
+    /// Returns whether a connection awaits a confirm or an answer from an available queue.
     pub(crate) fn has_work_of(&self, handle: &ConnectionHandle) -> bool {
-        !handle.unconfirmed.is_empty() || !self.open_requests.of_connection(handle.id).is_empty()
+        let mut queues = handle.proxied();
+        queues.retain(|queue| {
+            self.proxies.get(*queue).is_some_and(|it| it.state.lock().has_unconfirmed(handle.id))
+        });
+        queues.extend(self.open_requests.of_connection(handle.id).iter().map(|(_, queue)| *queue));
+        queues.into_iter().any(|queue| self.peers.service(queue) == Service::Full)
     }
 
     /// Drops the open requests of a closed connection.

@@ -158,6 +158,25 @@ fn close_ok_follows_a_publish_that_lacks_credit() {
 }
 
 #[test]
+fn close_ends_with_its_socket_and_keeps_the_publish_that_lacks_credit() {
+    let (mut world, [queue, ..]) = cluster();
+    let logs = exhaust_credit(&mut world, 1, queue);
+    let mut client = large_publisher(&world, 1);
+    client.method(0, (10, 50), &[0, 200, 0, 0, 0, 0, 0]);
+    client.flush(world.time());
+    client.session.note_client_left(world.time());
+    n_confirmed(&mut world, &mut []);
+    client.flush(world.time());
+    assert!(!client.session.is_open());
+
+    client.disconnect(world.time());
+    drop(logs);
+    n_confirmed(&mut world, &mut []);
+    let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+    assert_eq!(cell.queue.lock().n_messages(), 2);
+}
+
+#[test]
 fn amqp10_close_follows_transfers_that_lack_credit() {
     for origin in [0, 1] {
         let (mut world, [queue, ..]) = cluster();
