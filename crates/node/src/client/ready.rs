@@ -171,9 +171,19 @@ impl ReadyConsumers {
         turn: &mut Turn<'_>,
     ) {
         let n = self.unwritten.partition_point(|it| it.start < end);
+        let mut by_queue = BTreeMap::<QueueId, Vec<Settle>>::new();
         for Unwritten { queue, consumer, range, .. } in self.unwritten.drain(..n) {
-            let settle = Settle { consumer: Some(consumer), range, how };
-            services.origin.settles().settle_at_leader(queue, &[settle], turn);
+            let settles = by_queue.entry(queue).or_default();
+            let consumer = Some(consumer);
+            match settles.last_mut() {
+                Some(last) if last.consumer == consumer && last.range.end() == range.first => {
+                    last.range.n += range.n;
+                }
+                _ => settles.push(Settle { consumer, range, how }),
+            }
+        }
+        for (queue, settles) in by_queue {
+            services.origin.settles().settle_at_leader(queue, &settles, turn);
         }
     }
 
