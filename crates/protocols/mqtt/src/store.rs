@@ -175,9 +175,30 @@ impl Store {
     /// Returns a stamp that beats every write of this key that is known or earlier.
     pub(crate) fn new_stamp(&mut self, kind: Kind, key: &str, now: Timestamp) -> Stamp {
         self.clock = (self.clock + 1).max(now.0 << Stamp::TIME_SHIFT);
-        let known = self.tables[kind as usize].get(key).map_or(0, |slot| slot.stamp.version);
-        self.clock = self.clock.max(known + NEW_STAMP_STEP);
+        self.clock = self.clock.max(self.stamp_of(kind, key).version + NEW_STAMP_STEP);
         Stamp { version: self.clock, writer: self.token }
+    }
+
+    /// Returns a new stamp for a session, which also beats its QoS 2 state.
+    pub(crate) fn new_claim(&mut self, client_id: &str, now: Timestamp) -> Stamp {
+        self.clock = self.clock.max(self.stamp_of(Kind::Qos2, client_id).version + NEW_STAMP_STEP);
+        self.new_stamp(Kind::Session, client_id, now)
+    }
+
+    /// Returns the stamp at which a connection's writes of the QoS 2 state begin. It follows from
+    /// the claim and not from the time, so a slow connection does not undo its successor's writes.
+    pub(crate) fn first_qos2_stamp(&self, client_id: &str, claim: Stamp) -> Stamp {
+        if self.stamp_of(Kind::Session, client_id) > claim {
+            return claim;
+        }
+        // The predecessor may have written since the claim.
+        let least = self.stamp_of(Kind::Qos2, client_id).version + NEW_STAMP_STEP;
+        Stamp { version: claim.version.max(least), ..claim }
+    }
+
+    /// Returns the stamp of a key's last known write or deletion.
+    fn stamp_of(&self, kind: Kind, key: &str) -> Stamp {
+        self.tables[kind as usize].get(key).map(|slot| slot.stamp).unwrap_or_default()
     }
 
     /// Writes or deletes an entry, unless it has a greater stamp.

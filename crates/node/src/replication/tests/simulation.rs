@@ -320,6 +320,21 @@ fn qos_2_message_arrives_once_although_a_follower_and_then_its_leader_crash() {
 }
 
 #[test]
+fn qos_2_messages_arrive_although_an_abandoned_connection_opens_late() {
+    let case = "1798972009085:ChangeMembers,CorruptFollower,Deduplicates,Delete,Devices,\
+                DirectExchange,ExclusiveQueue,Get,GiveUp,Linger,MirroredChangingQueue,\
+                MirroredTwoQueue,MoreNodes,NonDurable,OneWayPartition,PowerCut,RaftSnapshots,\
+                RedeclareExchange,RejectAll,Repeat,ReplaceNode,Requeue,Roam,ServiceBus,\
+                SlowNetwork,SmallLimits,StallConnection,StreamQueue,SyncsInBatches,Transactions,\
+                UnreplicatedDeadLetters,WipeDisk,Workers:0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,\
+                17,18,19,20,21,22,23,24,25,26,27,28,29,30,31,32,33,34,35,36,37,38,39,40,41,42,43,\
+                44,45,46,47,49,50,51,52,53,54,55,56,57,58,59,60,61,62,63,64,65,66,67,68,69,70,71,\
+                72,73,74,75,76,77,78,79,80,81,82,83,84,85,86,87,88,89,90,91,92,93,94,95,96,97,98,\
+                99,100,101,102,111,112,113";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn repeat_of_a_confirmed_message_may_be_nacked_after_a_long_outage() {
     let case = "1798965006500:Deduplicates,Linger,LongFaults,MirroredChangingQueue,\
                 PartialPartition,Repeat:4,8,9,36,37";

@@ -416,9 +416,7 @@ impl Conversation {
             return Ok(());
         };
         let Exchanges { publishes, saves } = it;
-        saves.advance(session, cx.now, || {
-            qos2_state(Some(publishes), &self.deliveries, false, cx.broker)
-        });
+        saves.advance(session, || qos2_state(Some(publishes), &self.deliveries, false, cx.broker));
         self.deliveries.in_flight.note_saved(saves.last_complete());
         publishes.answer(saves, cx.version, cx.out)?;
         while let Some((kind, id)) = saves.pop_reply() {

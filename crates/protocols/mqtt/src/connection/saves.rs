@@ -3,8 +3,6 @@
 
 use std::collections::VecDeque;
 
-use leveret_model::Timestamp;
-
 use super::session::MqttSession;
 use crate::codec::AckKind;
 use crate::store::entry::Qos2State;
@@ -59,16 +57,11 @@ impl Saves {
 
     /// Completes the current save if it is done, and starts the next one.
     #[inline]
-    pub(super) fn advance(
-        &mut self,
-        session: &mut MqttSession,
-        now: Timestamp,
-        qos2: impl FnOnce() -> Qos2State,
-    ) {
+    pub(super) fn advance(&mut self, session: &mut MqttSession, qos2: impl FnOnce() -> Qos2State) {
         self.ticket.take_if(|ticket| session.is_done(*ticket));
         if self.ticket.is_none() && std::mem::take(&mut self.is_wanted) {
             if std::mem::take(&mut self.has_qos2_changed) {
-                session.save_qos2(qos2(), now);
+                session.save_qos2(qos2());
             }
             self.ticket = Some(session.sync());
             self.n_started += 1;

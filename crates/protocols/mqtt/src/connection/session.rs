@@ -84,7 +84,7 @@ impl MqttSession {
         if !is_known && is_durable || claim.has_will {
             check_room(&store, !is_known && is_durable, &cx.hub.settings)?;
         }
-        let stamp = store.new_stamp(Kind::Session, &client_id, cx.now);
+        let stamp = store.new_claim(&client_id, cx.now);
         store.presences.claim(&client_id, cx.client.id, &waker, stamp);
         let session = Self {
             client_id,
@@ -155,7 +155,7 @@ impl MqttSession {
             if let (Value::Qos2(state), true) = (&*value, is_present) {
                 resumed = Some(Qos2State { owner: Some(self.owner), ..state.clone() });
             }
-            let stamp = store.new_stamp(Kind::Qos2, id, now);
+            let stamp = store.first_qos2_stamp(id, self.stamp);
             store.write(Kind::Qos2, id, stamp, resumed.clone().map(Value::Qos2));
             self.qos2 = Some(stamp);
         }
@@ -285,8 +285,8 @@ impl MqttSession {
     }
 
     /// Writes the QoS 2 state, as one that this connection may still change.
-    pub(super) fn save_qos2(&mut self, state: Qos2State, now: Timestamp) {
-        self.write_qos2(Some(Qos2State { owner: Some(self.owner), ..state }), now);
+    pub(super) fn save_qos2(&mut self, state: Qos2State) {
+        self.write_qos2(Some(Qos2State { owner: Some(self.owner), ..state }));
     }
 
     /// Stores the end of the connection with its QoS 2 state, if any, and gives up the client id.
@@ -304,7 +304,7 @@ impl MqttSession {
             && (self.qos2.is_some() && has(Kind::Qos2)
                 || is_recorded && self.is_durable && has_state)
         {
-            self.write_qos2(if has_state { qos2 } else { None }, cx.now);
+            self.write_qos2(if has_state { qos2 } else { None });
         }
         self.release_will(fate, cx);
         if is_recorded {
@@ -344,10 +344,10 @@ impl MqttSession {
             self.store.lock().write_after(Kind::Session, &self.client_id, self.stamp, value);
     }
 
-    fn write_qos2(&mut self, state: Option<Qos2State>, now: Timestamp) {
+    fn write_qos2(&mut self, state: Option<Qos2State>) {
         let mut store = self.store.lock();
         let id = &self.client_id;
-        let known = self.qos2.unwrap_or_else(|| store.new_stamp(Kind::Qos2, id, now));
+        let known = self.qos2.unwrap_or_else(|| store.first_qos2_stamp(id, self.stamp));
         self.qos2 = Some(store.write_after(Kind::Qos2, id, known, state.map(Value::Qos2)));
     }
 }

@@ -1,6 +1,9 @@
 //! QoS 2 messages and wills that are sent again, and packet ids that are used again.
 
+use std::sync::Arc;
+
 use leveret_frontend::contract::Broker;
+use leveret_model::Timestamp;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError};
 
 use super::*;
@@ -8,7 +11,8 @@ use crate::connection::completed::Completions;
 use crate::limits::{
     COMPLETED_BATCH, COMPLETED_KEPT_MAX, COMPLETED_MAX, LABEL_RUNS_MAX, LABEL_RUNS_MAX_IN_RESENDS,
 };
-use crate::store::entry::{Completed, Kind, Qos2State, Value};
+use crate::store::Store;
+use crate::store::entry::{Completed, Entry, Kind, Qos2State, Stamp, Value};
 
 const NEW: u8 = 0x34;
 const RESENT: u8 = 0x3C;
@@ -133,6 +137,40 @@ fn equal_message_under_a_completed_id_is_new_even_with_the_dup_flag() {
     let (client, ..) = world.resume("publisher");
     world.exchange(client, RESENT, 1);
     assert_eq!(world.n_ready("subscriber"), 10);
+}
+
+#[test]
+fn late_write_does_not_replace_the_state_of_an_unseen_successor() {
+    let mut world = world();
+    world.leave_subscription("subscriber", "t");
+    let client = world.resume("publisher").0;
+    let mut other = Store::new("/".into(), 9, Arc::default());
+    let stamp = other.new_claim("publisher", world.node.now.plus(1_000));
+    world.pass(2_000);
+    world.exchange(client, NEW, 1);
+    let state = Qos2State { received: vec![(2, 7)], ..Qos2State::default() };
+    let value = Some(Arc::new(Value::Qos2(state.clone())));
+    let entry = Entry { kind: Kind::Qos2, key: "publisher".into(), stamp, value };
+    let store = world.hub.store(&"/".into(), &world.node.topology());
+    store.lock().apply(entry, 100, world.node.now);
+    assert_eq!(world.qos2_state("publisher"), state);
+}
+
+#[test]
+fn states_have_the_order_of_their_claims_behind_a_fast_clock() {
+    let mut store = Store::new("/".into(), 1, Arc::default());
+    let id: Arc<str> = "a".into();
+    let ahead = Stamp { version: 1 << 40, writer: 9 };
+    store.write(Kind::Qos2, &id, ahead, None);
+    let earlier = store.new_claim(&id, Timestamp(1));
+    store.write(Kind::Session, &id, earlier, None);
+    let unaware = store.first_qos2_stamp(&id, earlier);
+    let later = store.new_claim(&id, Timestamp(2));
+    store.write(Kind::Session, &id, later, None);
+    let current = store.first_qos2_stamp(&id, later);
+    store.write(Kind::Qos2, &id, current, None);
+    assert!(ahead < unaware && unaware < current);
+    assert!(store.first_qos2_stamp(&id, earlier) < current);
 }
 
 #[test]
