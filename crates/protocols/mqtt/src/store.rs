@@ -6,7 +6,8 @@
 //!
 //! A *new* stamp beats everything that its writer knows. A stamp *after* another beats only that
 //! one, so an action on outdated knowledge, such as the expiry of a session that its client has
-//! just resumed elsewhere, has no effect.
+//! just resumed elsewhere, has no effect. A connection's stamps follow from its *claim* to the
+//! client id and not from the time, so a slow connection does not undo its successor's writes.
 
 pub(crate) mod entry;
 pub(crate) mod index;
@@ -45,6 +46,10 @@ use crate::message::inbound::expiry_ms;
 /// The distance of a new stamp from the one that it replaces. The stamps after that one lie within.
 const NEW_STAMP_STEP: u64 = 256;
 
+/// The least distance of a claim from the known stamps of its client id. Those that an earlier
+/// connection may still use lie within.
+const CLAIM_STEP: u64 = 16 * NEW_STAMP_STEP;
+
 /// The offset of a value that has not been read from the stream.
 const UNLOGGED: u64 = u64::MAX;
 
@@ -52,7 +57,7 @@ pub(crate) struct Store {
     /// The token of this process.
     token: u64,
     tables: [BTreeMap<Arc<str>, Slot>; Kind::ALL.len()],
-    /// The greatest version that this process has issued.
+    /// The greatest version of a new stamp of this process.
     clock: u64,
     /// That version when another process last took over a client of this one.
     clock_at_takeover: u64,
@@ -62,6 +67,8 @@ pub(crate) struct Store {
     tombstone_bytes: u64,
     /// The stream that replicates it, once that exists.
     pub(crate) stream: Option<QueueId>,
+    /// Whether it is catching up after missed records, and so may have writes without their claim.
+    pub(crate) has_gap: bool,
     is_retired: bool,
     /// How often local writes were given up. The connections that made them must not go on.
     n_discards: u64,
@@ -104,6 +111,7 @@ impl Store {
             n_retained_changes: 0,
             tombstone_bytes: 0,
             stream: None,
+            has_gap: false,
             is_retired: false,
             n_discards: 0,
             local_replays: BTreeMap::new(),
@@ -179,21 +187,24 @@ impl Store {
         Stamp { version: self.clock, writer: self.token }
     }
 
-    /// Returns a new stamp for a session, which also beats its QoS 2 state.
-    pub(crate) fn new_claim(&mut self, client_id: &str, now: Timestamp) -> Stamp {
-        self.clock = self.clock.max(self.stamp_of(Kind::Qos2, client_id).version + NEW_STAMP_STEP);
-        self.new_stamp(Kind::Session, client_id, now)
+    /// Returns the stamp of a claim whose CONNECT was read at `asked_at`. It beats the known
+    /// entries of the client id, but not the unseen claim of a later CONNECT.
+    pub(crate) fn new_claim(&self, client_id: &str, asked_at: Timestamp) -> Stamp {
+        let least = Kind::OF_CLIENT.map(|kind| self.stamp_of(kind, client_id).version + CLAIM_STEP);
+        let version = least.into_iter().fold(asked_at.0 << Stamp::TIME_SHIFT, u64::max);
+        Stamp { version, writer: self.token }
     }
 
-    /// Returns the stamp at which a connection's writes of the QoS 2 state begin. It follows from
-    /// the claim and not from the time, so a slow connection does not undo its successor's writes.
-    pub(crate) fn first_qos2_stamp(&self, client_id: &str, claim: Stamp) -> Stamp {
-        if self.stamp_of(Kind::Session, client_id) > claim {
-            return claim;
+    /// Returns the stamp for a connection's next write of an entry. `last` is the version of its
+    /// previous one, or 0.
+    pub(crate) fn stamp_under(&self, claim: Stamp, kind: Kind, id: &str, last: u64) -> Stamp {
+        let mut version = last.max(claim.version) + 1;
+        let known = self.stamp_of(kind, id).version;
+        // The latest claim beats every other writer: 0.4.0 stamps a late write with the time.
+        if known > last && !self.has_gap && self.stamp_of(Kind::Session, id) <= claim {
+            version = version.max(known + NEW_STAMP_STEP);
         }
-        // The predecessor may have written since the claim.
-        let least = self.stamp_of(Kind::Qos2, client_id).version + NEW_STAMP_STEP;
-        Stamp { version: claim.version.max(least), ..claim }
+        Stamp { version, ..claim }
     }
 
     /// Returns the stamp of a key's last known write or deletion.

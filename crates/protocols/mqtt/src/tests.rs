@@ -12,6 +12,7 @@ mod matching;
 mod messages;
 mod operators;
 mod partitions;
+mod predecessors;
 mod released;
 mod retained;
 #[path = "../../../engine/src/queue/tests/samples.rs"]

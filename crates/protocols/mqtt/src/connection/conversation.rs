@@ -280,7 +280,7 @@ impl Conversation {
             self.limit_backlog(counts, cx);
         }
         // Its writes must precede the save that the answer to a PUBREC waits for.
-        if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
+        if let (Some(scans), Some(session)) = (&mut self.scans, &mut self.session) {
             scans.advance(session, &self.subscriptions, self.deliveries.window(), cx);
             self.scans.take_if(|scans| scans.is_finished());
         }
@@ -494,7 +494,7 @@ impl Conversation {
     }
 
     fn suspend_scans<B>(&mut self, cx: &Turn<'_, B>) {
-        if let (Some(mut scans), Some(session)) = (self.scans.take(), &self.session) {
+        if let (Some(mut scans), Some(session)) = (self.scans.take(), &mut self.session) {
             scans.suspend(session, cx);
         }
     }

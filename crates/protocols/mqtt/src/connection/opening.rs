@@ -37,6 +37,7 @@ pub(super) struct Opening {
     packet_bytes_max: usize,
     will: Option<Will>,
     qos0: Option<Qos0Queue>,
+    asked_at: Timestamp,
     timeout_at: Timestamp,
 }
 
@@ -109,6 +110,7 @@ impl Opening {
             packet_bytes_max: packet_bytes_max(connect),
             will,
             qos0: None,
+            asked_at: cx.now,
             timeout_at: cx.now.plus(OPEN_TIMEOUT_MS),
         })
     }
@@ -260,6 +262,7 @@ impl Opening {
             queue: queue.map(|queue| queue.id),
             shares,
             has_will: self.will.is_some(),
+            asked_at: self.asked_at,
         };
         let (session, ticket) = MqttSession::claim(claim, store, cx)?;
         *opened.session = Some(session);

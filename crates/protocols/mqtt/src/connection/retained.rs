@@ -87,7 +87,7 @@ impl Scans {
     /// change: no live message would correct a value that is deleted already.
     pub(super) fn promise<B: Broker>(
         &mut self,
-        session: &MqttSession,
+        session: &mut MqttSession,
         cx: &Turn<'_, B>,
     ) -> Option<Ticket> {
         let is_clustered = cx.broker.environment().process.is_some();
@@ -117,7 +117,7 @@ impl Scans {
     /// the state that it has left, and gains the packet ids that must be released.
     pub(super) fn resume<B: Broker>(
         slot: &mut Option<Box<Self>>,
-        session: &MqttSession,
+        session: &mut MqttSession,
         subscriptions: &Subscriptions,
         qos2: &mut Option<Qos2State>,
         mut window: Window<'_>,
@@ -163,7 +163,7 @@ impl Scans {
     }
 
     /// Stores the progress of a connection that ends.
-    pub(super) fn suspend<B>(&mut self, session: &MqttSession, cx: &Turn<'_, B>) {
+    pub(super) fn suspend<B>(&mut self, session: &mut MqttSession, cx: &Turn<'_, B>) {
         if session.is_durable() && self.progress.has_changed() {
             self.save(session, cx.hub, cx.now);
         }
@@ -228,7 +228,7 @@ impl Scans {
     /// Does one bounded step.
     pub(super) fn advance<B: Broker>(
         &mut self,
-        session: &MqttSession,
+        session: &mut MqttSession,
         subscriptions: &Subscriptions,
         mut window: Window<'_>,
         cx: &mut Turn<'_, B>,
@@ -340,7 +340,7 @@ impl Scans {
         }
     }
 
-    fn save(&mut self, session: &MqttSession, hub: &Hub, now: Timestamp) {
+    fn save(&mut self, session: &mut MqttSession, hub: &Hub, now: Timestamp) {
         let unanswered = self.outbox.unanswered();
         let scans = self.searches.positions();
         let is_needed = !unanswered.is_empty() || !scans.is_empty();

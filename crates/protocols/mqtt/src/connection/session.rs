@@ -1,5 +1,5 @@
-//! A connection's entries in the store: its claim to the client id, its session, its will and its
-//! QoS 2 state.
+//! A connection's entries in the store: its claim to the client id, its session, its will, its
+//! QoS 2 state and its replay.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -20,6 +20,7 @@ use crate::store::entry::{
     Kind, Owner, Qos2State, SessionRecord, SessionState, Share, Stamp, Value, Will,
 };
 use crate::store::journal::Ticket;
+use crate::store::replay::Replay;
 use crate::topic;
 
 pub(super) struct MqttSession {
@@ -42,7 +43,9 @@ pub(super) struct MqttSession {
     queue: Option<QueueId>,
     shares: Vec<Share>,
     will: Option<Stamp>,
-    qos2: Option<Stamp>,
+    /// The versions of its last writes of these entries, or 0.
+    qos2_version: u64,
+    replay_version: u64,
 }
 
 /// The session that a CONNECT asks for.
@@ -55,6 +58,7 @@ pub(super) struct Claim {
     pub(super) requested_expiry_s: u32,
     pub(super) expiry_s_max: u32,
     pub(super) has_will: bool,
+    pub(super) asked_at: Timestamp,
 }
 
 /// The fate of a will when its connection ends.
@@ -84,7 +88,7 @@ impl MqttSession {
         if !is_known && is_durable || claim.has_will {
             check_room(&store, !is_known && is_durable, &cx.hub.settings)?;
         }
-        let stamp = store.new_claim(&client_id, cx.now);
+        let stamp = store.new_claim(&client_id, claim.asked_at);
         store.presences.claim(&client_id, cx.client.id, &waker, stamp);
         let session = Self {
             client_id,
@@ -100,7 +104,8 @@ impl MqttSession {
             queue,
             shares,
             will: None,
-            qos2: None,
+            qos2_version: 0,
+            replay_version: 0,
         };
         session.decide_will(&mut store, continues, cx.now);
         // Other nodes learn of the claim even from a deletion.
@@ -124,8 +129,7 @@ impl MqttSession {
                 Some(Value::Will(Will { owner: self.owner, due_at: Some(now), ..will.clone() }))
             }
         };
-        let stamp = store.new_stamp(Kind::Will, &self.client_id, now);
-        store.write(Kind::Will, &self.client_id, stamp, value);
+        store.write(Kind::Will, &self.client_id, self.stamp, value);
     }
 
     /// Returns whether the previous connection has stored its last state, and its will is out.
@@ -150,25 +154,29 @@ impl MqttSession {
         let mut store = self.store.lock();
         let id = &self.client_id;
         store.presences.stop_waiting(id, connection);
+        let stored = store.get(Kind::Qos2, id).map(|(_, value)| value);
         let mut resumed = None;
-        if let Some((_, value)) = store.get(Kind::Qos2, id) {
-            if let (Value::Qos2(state), true) = (&*value, is_present) {
-                resumed = Some(Qos2State { owner: Some(self.owner), ..state.clone() });
-            }
-            let stamp = store.first_qos2_stamp(id, self.stamp);
+        if is_present && let Some(Value::Qos2(state)) = stored.as_deref() {
+            resumed = Some(Qos2State { owner: Some(self.owner), ..state.clone() });
+        }
+        // A new session must not inherit a state that another node has yet to write.
+        if stored.is_some() || !is_present && self.is_durable && self.owner.member.is_some() {
+            let stamp = store.stamp_under(self.stamp, Kind::Qos2, id, 0);
             store.write(Kind::Qos2, id, stamp, resumed.clone().map(Value::Qos2));
-            self.qos2 = Some(stamp);
+            self.qos2_version = stamp.version;
         }
         if let Some(mut will) = will {
             let expiry_s = self.expiry_s();
             let most = if expiry_s > 0 { expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
             will.delay_s = will.delay_s.min(most);
-            self.set_will_aside(&mut store, now);
-            let stamp = store.new_stamp(Kind::Will, id, now);
+            let stamp = store.stamp_under(self.stamp, Kind::Will, id, 0);
+            if store.get(Kind::Will, id).is_some_and(|(known, _)| known < stamp) {
+                self.set_will_aside(&mut store, now);
+            }
             store.write(Kind::Will, id, stamp, Some(Value::Will(will)));
             self.will = Some(stamp);
         }
-        let is_written = self.will.is_some() || self.qos2.is_some();
+        let is_written = self.will.is_some() || stored.is_some();
         (resumed, is_written.then(|| store.journal.sync(Some(&self.waker))))
     }
 
@@ -253,7 +261,7 @@ impl MqttSession {
             let text = "the other nodes have ended the connection, because this node was silent";
             return Err(Fault::new(Reason::UNSPECIFIED, text));
         }
-        // A predecessor on a slow node can write its will last. The client must then set it again.
+        // A slow predecessor on 0.4.0 can write its will last. The client must then set it again.
         let stored_will = || store.get(Kind::Will, &self.client_id).map(|(stamp, _)| stamp);
         let is_will_replaced = self.will.is_some() && stored_will() != self.will;
         if is_will_replaced || !store.presences.holds(&self.client_id, connection) {
@@ -289,6 +297,16 @@ impl MqttSession {
         self.write_qos2(Some(Qos2State { owner: Some(self.owner), ..state }));
     }
 
+    /// Writes or deletes the replay in the replicated store.
+    pub(super) fn write_replay(&mut self, replay: Option<Replay>) {
+        let mut store = self.store.lock();
+        let id = &self.client_id;
+        let stamp = store.stamp_under(self.stamp, Kind::Replay, id, self.replay_version);
+        store.keep_replay(id, None);
+        store.write(Kind::Replay, id, stamp, replay.map(Value::Replay));
+        self.replay_version = stamp.version;
+    }
+
     /// Stores the end of the connection with its QoS 2 state, if any, and gives up the client id.
     pub(super) fn leave<B: Broker>(
         mut self,
@@ -301,7 +319,7 @@ impl MqttSession {
         let has = |kind| self.store.lock().get(kind, &self.client_id).is_some();
         let is_recorded = self.is_recorded && has(Kind::Session);
         if qos2.is_some()
-            && (self.qos2.is_some() && has(Kind::Qos2)
+            && (self.qos2_version > 0 && has(Kind::Qos2)
                 || is_recorded && self.is_durable && has_state)
         {
             self.write_qos2(if has_state { qos2 } else { None });
@@ -347,8 +365,9 @@ impl MqttSession {
     fn write_qos2(&mut self, state: Option<Qos2State>) {
         let mut store = self.store.lock();
         let id = &self.client_id;
-        let known = self.qos2.unwrap_or_else(|| store.first_qos2_stamp(id, self.stamp));
-        self.qos2 = Some(store.write_after(Kind::Qos2, id, known, state.map(Value::Qos2)));
+        let stamp = store.stamp_under(self.stamp, Kind::Qos2, id, self.qos2_version);
+        store.write(Kind::Qos2, id, stamp, state.map(Value::Qos2));
+        self.qos2_version = stamp.version;
     }
 }
 
@@ -395,7 +414,7 @@ pub(super) fn check_will(
 }
 
 fn check_room(store: &Store, is_new: bool, settings: &Settings) -> Result<(), Fault> {
-    let kinds = [Kind::Session, Kind::Will, Kind::Qos2, Kind::Replay].into_iter();
+    let kinds = Kind::OF_CLIENT.into_iter();
     if is_new && store.index.usage(Kind::Session).n >= or_unlimited(settings.max_sessions) {
         return Err(Fault::limit("mqtt.max_sessions"));
     }

@@ -33,6 +33,8 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) const ALL: [Self; 5] =
         [Self::Retained, Self::Session, Self::Will, Self::Qos2, Self::Replay];
+    /// The tables whose key is a client id.
+    pub(crate) const OF_CLIENT: [Self; 4] = [Self::Session, Self::Will, Self::Qos2, Self::Replay];
 }
 
 /// Orders the writes of one key. The greatest stamp wins, in whatever order they arrive.

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use leveret_model::{QueueId, Timestamp};
+use leveret_model::QueueId;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use super::entry::{Kind, Stamp, Value};
+use super::entry::{Kind, Value};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Replay {
@@ -54,20 +54,6 @@ impl Store {
             Some(Value::Replay(replay)) => Some(replay.clone()),
             _ => self.local_replays.get(client_id).cloned(),
         }
-    }
-
-    /// Writes or deletes a replay in the replicated store. `known` is the stamp of the connection's
-    /// previous write, which keeps it from overwriting that of a later connection.
-    pub(crate) fn write_replay(
-        &mut self,
-        client_id: &Arc<str>,
-        known: Option<Stamp>,
-        replay: Option<Replay>,
-        now: Timestamp,
-    ) -> Stamp {
-        self.local_replays.remove(client_id);
-        let known = known.unwrap_or_else(|| self.new_stamp(Kind::Replay, client_id, now));
-        self.write_after(Kind::Replay, client_id, known, replay.map(Value::Replay))
     }
 
     /// Keeps or deletes a replay on this node alone, until its session ends or moves.

@@ -246,6 +246,7 @@ impl Log {
         let Delivery { consumer, first, n, first_seq, .. } = *delivery;
         if first_seq.index() > self.offset {
             (self.is_complete, self.gap_end) = (false, Some(first_seq.index()));
+            self.store.lock().has_gap = true;
             // The missing records may have had a fence.
             self.void_before(first_seq.index());
         }
@@ -352,7 +353,9 @@ impl Log {
         if batch.is_overtaken && !batch.is_refused {
             self.store.lock().return_batch(batch.entries);
         } else if batch.is_read && !batch.is_refused {
-            self.store.lock().journal.complete(batch.ticket);
+            let mut store = self.store.lock();
+            store.has_gap = false;
+            store.journal.complete(batch.ticket);
             (self.is_complete, self.gap_end) = (true, None);
         } else {
             self.store.lock().return_batch(batch.entries);

@@ -144,7 +144,7 @@ fn late_write_does_not_replace_the_state_of_an_unseen_successor() {
     let mut world = world();
     world.leave_subscription("subscriber", "t");
     let client = world.resume("publisher").0;
-    let mut other = Store::new("/".into(), 9, Arc::default());
+    let other = Store::new("/".into(), 9, Arc::default());
     let stamp = other.new_claim("publisher", world.node.now.plus(1_000));
     world.pass(2_000);
     world.exchange(client, NEW, 1);
@@ -164,13 +164,13 @@ fn states_have_the_order_of_their_claims_behind_a_fast_clock() {
     store.write(Kind::Qos2, &id, ahead, None);
     let earlier = store.new_claim(&id, Timestamp(1));
     store.write(Kind::Session, &id, earlier, None);
-    let unaware = store.first_qos2_stamp(&id, earlier);
+    let unaware = store.stamp_under(earlier, Kind::Qos2, &id, 0);
     let later = store.new_claim(&id, Timestamp(2));
     store.write(Kind::Session, &id, later, None);
-    let current = store.first_qos2_stamp(&id, later);
+    let current = store.stamp_under(later, Kind::Qos2, &id, 0);
     store.write(Kind::Qos2, &id, current, None);
     assert!(ahead < unaware && unaware < current);
-    assert!(store.first_qos2_stamp(&id, earlier) < current);
+    assert!(store.stamp_under(earlier, Kind::Qos2, &id, 0) < current);
 }
 
 #[test]

@@ -11,11 +11,29 @@ use crate::limits::TOMBSTONE_MS;
 use crate::store::entry::{Entry, Kind, LogRecord};
 
 impl World {
-    fn store(&self) -> SharedStore {
+    pub(super) fn store(&self) -> SharedStore {
         self.hub.store(&"/".into(), &self.node.topology())
     }
 
-    fn retain(&mut self, topic: &str, payload: &str) {
+    /// Appends an entry to the stream, as a node does that has seen no fence.
+    pub(super) fn append_entry(&mut self, entry: Entry) {
+        let body = postcard::to_allocvec(&LogRecord::Entry { entry, base: 0 }).unwrap();
+        let stream = self.node.topology().queue("/", MQTT_STORE).unwrap().id;
+        let section = Section { kind: SectionKind::MQTT_STORE, version: 1, content: &[] };
+        self.node.set_sections(SectionsBuf::new(&[section]).unwrap().view());
+        let (address, properties, body) = (&[0, 0], &[0, 0], Body::Inline(&body));
+        let record = NewRecord {
+            address,
+            properties,
+            persistent: true,
+            priority: 0,
+            expires_at: None,
+            body,
+        };
+        self.node.publish(stream, &record, None);
+    }
+
+    pub(super) fn retain(&mut self, topic: &str, payload: &str) {
         let client = self.clean("publisher");
         assert_eq!(self.ask(client, &publish(0x33, topic, 1, payload))[0][0], 0x40);
         self.drop_socket(client);
@@ -42,14 +60,7 @@ fn batch_that_arrives_after_a_compaction_restores_nothing() {
     world.retain("t", "");
     world.forget_deletions();
     let entry = Entry { kind: Kind::Retained, key: "t".into(), stamp, value: Some(value) };
-    let body = postcard::to_allocvec(&LogRecord::Entry { entry, base: 0 }).unwrap();
-    let stream = world.node.topology().queue("/", MQTT_STORE).unwrap().id;
-    let section = Section { kind: SectionKind::MQTT_STORE, version: 1, content: &[] };
-    world.node.set_sections(SectionsBuf::new(&[section]).unwrap().view());
-    let (address, properties, body) = (&[0, 0], &[0, 0], Body::Inline(&body));
-    let record =
-        NewRecord { address, properties, persistent: true, priority: 0, expires_at: None, body };
-    world.node.publish(stream, &record, None);
+    world.append_entry(entry);
     assert_eq!(world.retained("t"), NOTHING);
     world.crash();
     assert_eq!(world.retained("t"), NOTHING);

@@ -8,7 +8,7 @@ use leveret_model::Timestamp;
 use crate::connection::session::MqttSession;
 use crate::hub::Hub;
 use crate::limits::POLL_MS;
-use crate::store::entry::{Kind, Stamp};
+use crate::store::entry::Kind;
 use crate::store::replay::Replay;
 
 #[derive(Default)]
@@ -17,8 +17,7 @@ pub(super) struct Progress {
     has_qos2_changed: bool,
     /// Whether the store has a replay of this connection.
     is_stored: bool,
-    /// The stamp of the last replicated write.
-    stamp: Option<Stamp>,
+    is_replicated: bool,
     saved_at: Timestamp,
 }
 
@@ -45,7 +44,7 @@ impl Progress {
     }
 
     pub(super) fn is_replicated(&self) -> bool {
-        self.stamp.is_some()
+        self.is_replicated
     }
 
     /// `is_done` tells whether nothing is left to send or to acknowledge.
@@ -59,7 +58,7 @@ impl Progress {
     pub(super) fn save(
         &mut self,
         replay: Option<Replay>,
-        session: &MqttSession,
+        session: &mut MqttSession,
         hub: &Hub,
         now: Timestamp,
     ) {
@@ -70,7 +69,9 @@ impl Progress {
         let replay = replay.filter(|_| store.get(Kind::Session, client_id).is_some());
         self.is_stored = replay.is_some();
         if store.get(Kind::Replay, client_id).is_some() || may_replicate && self.is_stored {
-            self.stamp = Some(store.write_replay(client_id, self.stamp, replay, now));
+            drop(store);
+            session.write_replay(replay);
+            self.is_replicated = true;
         } else {
             store.keep_replay(client_id, replay);
         }
