@@ -285,11 +285,11 @@ impl Opening {
             Some(queue) if session.queue() == Some(queue.id) => {
                 plan.push(Step::Consume { queue: queue.name.clone(), share: None, no_ack: false });
             }
-            Some(queue) => plan.push(deletion(&queue)),
+            Some(queue) => plan_deletion(&queue, &mut plan),
             None => {}
         }
         if !is_present && let Some(queue) = self.find_qos0_queue(cx) {
-            plan.push(deletion(&queue));
+            plan_deletion(&queue, &mut plan);
         } else if let Some(qos0) = self.qos0.take() {
             if session.queue().is_none() && qos0.has_subscriptions() {
                 let own = topic::session_queue(&self.client_id);
@@ -301,6 +301,10 @@ impl Opening {
         let shares = session.shares().iter().cloned();
         let joins = shares.map(|share| Join { share, no_ack: false, reason_at: None });
         subscribe::join_all(joins.collect(), &mut plan, cx);
+        // Another node may have published the will that would be set aside.
+        if session.store().lock().get(Kind::Will, &self.client_id).is_some() {
+            plan.push(Step::CatchUp);
+        }
         plan.push(Step::Resume { is_present, will: self.will.take().map(Box::new) });
         Ok(plan)
     }
@@ -337,10 +341,11 @@ impl Opening {
     }
 }
 
-fn deletion(queue: &QueueMeta) -> Step {
+fn plan_deletion(queue: &QueueMeta, plan: &mut RequestPlan) {
     let vhost = Arc::clone(&queue.vhost);
     let name = Arc::clone(&queue.name);
-    Step::Call(Call::Command(Command::DeleteQueue { vhost, name, id: Some(queue.id) }))
+    plan.push(Step::CatchUp);
+    plan.push(Step::Call(Call::Command(Command::DeleteQueue { vhost, name, id: Some(queue.id) })));
 }
 
 /// Returns the size of the largest packet that a client accepts.

@@ -42,6 +42,9 @@ pub(super) enum Step {
     Clear { filter: Arc<str>, queue: Arc<QueueMeta> },
     /// Cancels a consumer.
     Cancel { share: Option<Arc<str>> },
+    /// Learns of takeovers on other nodes. It precedes a step that could harm a successor, and that
+    /// no stamp orders.
+    CatchUp,
     /// Makes the session's entry durable.
     Save,
     /// Makes the retained messages that follow a SUBACK outlast the connection.
@@ -173,6 +176,7 @@ impl RequestPlan {
                 }
                 _ => return Ok(false),
             }
+            parts.session.check_claim(cx.client.id)?;
             let Some(step) = self.steps.pop_front() else { return Ok(true) };
             self.timeout_at = cx.now.plus(OPEN_TIMEOUT_MS);
             (self.awaited, answer) = self.start(step, parts, cx)?;
@@ -266,6 +270,8 @@ impl RequestPlan {
                     None => (None, None),
                 }
             }
+            Step::CatchUp if cx.broker.environment().process.is_none() => (None, None),
+            Step::CatchUp => (Some(Awaited::Store(session.sync())), None),
             Step::Save => {
                 session.save();
                 (Some(Awaited::Store(session.sync())), None)

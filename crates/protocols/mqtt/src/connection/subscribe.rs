@@ -142,6 +142,9 @@ pub(super) fn unsubscribe<B: Broker>(
         obsolete.extend(guessed);
         reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
     }
+    if !obsolete.is_empty() {
+        plan.push(Step::CatchUp);
+    }
     plan.push(Step::Batch(CallBatch::unbinding(obsolete)));
     parts.subscriptions.release(shared_bytes(parts.session.shares()));
     if parts.session.shares().len() < n_shares {
@@ -314,6 +317,9 @@ fn rebind<B: Broker>(
     // A guess that the packet names itself has lost its inherited bindings above, and stays.
     for filter in replacements.keys() {
         obsolete.extend(imported::remove_guess(filter, parts));
+    }
+    if !obsolete.is_empty() {
+        plan.push(Step::CatchUp);
     }
     plan.push(Step::Batch(CallBatch::binding(wanted)));
     plan.push(Step::Batch(CallBatch::unbinding(obsolete)));

@@ -12,6 +12,8 @@ use crate::limits::TAKEOVER_WAIT_MS;
 use crate::store::Store;
 use crate::store::entry::{Entry, Kind, Qos2State, Stamp, Value};
 
+const QUEUE: &str = "mqtt-subscription-aqos1";
+
 fn cluster_node() -> World {
     let mut world = world();
     world.node.environment.process = Some(NodeProcess { node: 1, incarnation: 1 });
@@ -94,4 +96,28 @@ fn clean_start_beats_a_state_that_arrives_later() {
     world.append_entry(late);
     world.pass(1_000);
     assert!(world.store().lock().get(Kind::Qos2, "a").is_none());
+}
+
+#[test]
+fn late_clean_start_deletes_no_queue() {
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "t", 1);
+    world.drop_socket(first);
+    let client = open_slowly(&mut world, &connect_packet("a", CLEAN, PERSISTENT, &[]));
+    world.node.now = world.node.now.plus(TAKEOVER_WAIT_MS);
+    world.append_entry(foreign(Kind::Session, world.node.now));
+    world.send(client, &[]);
+    assert!(world.is_closed(client) && world.has_queue(QUEUE));
+}
+
+#[test]
+fn late_unsubscribe_removes_no_binding() {
+    let mut world = cluster_node();
+    let client = world.resume("a").0;
+    world.subscribe(client, "t", 1);
+    world.append_entry(foreign(Kind::Session, world.node.now.plus(1_000)));
+    let unsubscribe = packet(0xA2, &[&[0, 2, 0], &text("t")]);
+    assert_eq!(world.ask(client, &unsubscribe), [disconnect(0x8E)]);
+    assert_eq!(world.n_bindings_to(QUEUE), 1);
 }
