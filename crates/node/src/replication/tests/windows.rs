@@ -177,7 +177,7 @@ fn close_ends_with_its_socket_and_keeps_the_publish_that_lacks_credit() {
 }
 
 #[test]
-fn amqp10_close_follows_transfers_that_lack_credit() {
+fn amqp10_close_follows_a_transfer_that_lacks_credit() {
     for origin in [0, 1] {
         let (mut world, [queue, ..]) = cluster();
         let logs = exhaust_credit(&mut world, origin, queue);
@@ -191,13 +191,13 @@ fn amqp10_close_follows_transfers_that_lack_credit() {
         assert!(stays_open(&mut socket, world.time()));
 
         let mut message = Vec::<u8>::new();
-        put_data(&mut message, "m".repeat(SHARE_BYTES / 32).as_bytes());
-        for id in 0..8_u32 {
-            let tag = id.to_be_bytes();
-            let transfer =
-                Transfer { delivery_id: Some(id), delivery_tag: Some(&tag), ..Transfer::default() };
-            transfer.put(socket.output(), 0, &message);
+        put_data(&mut message, "m".repeat(SHARE_BYTES / 4).as_bytes());
+        let last =
+            Transfer { delivery_id: Some(0), delivery_tag: Some(b"t"), ..Transfer::default() };
+        for part in message.chunks(16 * 1024) {
+            Transfer { more: true, ..last }.put(socket.output(), 0, part);
         }
+        last.put(socket.output(), 0, &[]);
         Close::default().put(socket.output(), 0);
         for _ in 0..3 {
             assert!(stays_open(&mut socket, world.time()));
@@ -208,7 +208,7 @@ fn amqp10_close_follows_transfers_that_lack_credit() {
         n_confirmed(&mut world, &mut []);
         assert!(!stays_open(&mut socket, world.time()));
         let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
-        assert_eq!(cell.queue.lock().n_messages(), 9);
+        assert_eq!(cell.queue.lock().n_messages(), 2);
     }
 }
 
