@@ -142,7 +142,8 @@ pub(super) fn unsubscribe<B: Broker>(
         obsolete.extend(guessed);
         reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
     }
-    if !obsolete.is_empty() {
+    // A successor shares only the queue of a persistent session.
+    if parts.session.is_durable() && !obsolete.is_empty() {
         plan.push(Step::CatchUp);
     }
     plan.push(Step::Batch(CallBatch::unbinding(obsolete)));

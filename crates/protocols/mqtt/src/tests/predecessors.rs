@@ -121,3 +121,14 @@ fn late_unsubscribe_removes_no_binding() {
     assert_eq!(world.ask(client, &unsubscribe), [disconnect(0x8E)]);
     assert_eq!(world.n_bindings_to(QUEUE), 1);
 }
+
+#[test]
+fn clean_session_unsubscribes_without_the_store() {
+    let mut world = cluster_node();
+    let client = world.clean("a");
+    world.subscribe(client, "t", 1);
+    let before = world.store().lock().take_batch().1;
+    let unsubscribe = packet(0xA2, &[&[0, 2, 0], &text("t")]);
+    assert_eq!(world.ask(client, &unsubscribe)[0][0], 0xB0);
+    assert_eq!(world.store().lock().take_batch().1, before);
+}
