@@ -90,7 +90,7 @@ pub(crate) struct Slot {
     pub(crate) change: u64,
     /// The last offset in the stream that has this value.
     offset: u64,
-    /// The last offset in the stream that has this key.
+    /// The last offset in the stream that has this key, or the claim that it was written under.
     key_offset: u64,
     /// Whether the key is in the journal.
     is_changed: bool,
@@ -341,6 +341,15 @@ impl Store {
     /// compaction has removed those records unread. The connections are closed, and acknowledge
     /// nothing more.
     pub(crate) fn discard_outdated(&mut self, offset: u64, now: Timestamp) -> usize {
+        // A new write has the age of its claim. Nothing has beaten it if that claim still stands.
+        let [_, sessions, _, qos2, replays] = &mut self.tables;
+        for (id, slot) in qos2.iter_mut().chain(replays) {
+            if let Some(Slot { value: Some(session), key_offset, .. }) = sessions.get(id)
+                && session.owner().is_some_and(|owner| owner.token == self.token)
+            {
+                slot.key_offset = slot.key_offset.max(*key_offset);
+            }
+        }
         let is_unknown = |slot: &Slot| slot.offset == UNLOGGED && slot.key_offset < offset;
         let n =
             self.forget(|slot| is_unknown(slot) && slot.value.is_some() && !slot.is_recent(now));

@@ -8,7 +8,7 @@ use leveret_frontend::{NodeProcess, Output};
 use leveret_model::Timestamp;
 
 use super::*;
-use crate::limits::TAKEOVER_WAIT_MS;
+use crate::limits::{TAKEOVER_WAIT_MS, TOMBSTONE_MS};
 use crate::store::Store;
 use crate::store::entry::{Entry, Kind, Qos2State, Stamp, Value};
 
@@ -131,4 +131,20 @@ fn clean_session_unsubscribes_without_the_store() {
     let unsubscribe = packet(0xA2, &[&[0, 2, 0], &text("t")]);
     assert_eq!(world.ask(client, &unsubscribe)[0][0], 0xB0);
     assert_eq!(world.store().lock().take_batch().1, before);
+}
+
+#[test]
+fn write_under_an_old_claim_outlasts_a_gap_only_with_that_claim() {
+    let mut world = world();
+    world.resume("a");
+    let (claim, session) = world.store().lock().get(Kind::Session, "a").unwrap();
+    let entry = Entry { kind: Kind::Session, key: "a".into(), stamp: claim, value: Some(session) };
+    let now = world.node.now.plus(2 * TOMBSTONE_MS);
+    for (claim_offset, n_discarded) in [(5, 1), (15, 0)] {
+        let mut store = Store::new("/".into(), claim.writer, Arc::default());
+        store.apply(entry.clone(), claim_offset, now);
+        let first = store.stamp_under(claim, Kind::Qos2, "a", 0);
+        store.write(Kind::Qos2, &entry.key, first, Some(Value::Qos2(Qos2State::default())));
+        assert_eq!(store.discard_outdated(10, now), n_discarded);
+    }
 }
