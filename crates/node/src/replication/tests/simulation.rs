@@ -401,6 +401,14 @@ fn message_that_is_unacked_at_a_change_of_type_stays_first_in_its_group() {
 }
 
 #[test]
+fn repeat_that_its_consumer_defers_is_drained() {
+    let case = "1798972018113:Burst,Deduplicates,DeduplicationExchange,DirectExchange,\
+                FanoutExchange,MirroredAllQueue,Numbered,QuorumQueue,Refuses,Stomp:\
+                12,16,24,29,45,48,55";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

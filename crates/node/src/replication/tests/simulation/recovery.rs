@@ -9,7 +9,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::faults::Fault;
 use super::ledger::{Settled, Target};
-use super::plan::{DEAD, Feature, Kind, Succession};
+use super::plan::{Feature, Kind, Succession};
 use super::requests::Request;
 use super::user::User;
 use super::wire::{Protocol, Style};
@@ -231,14 +231,21 @@ impl Run {
         let mut seats = vec![None; plan.queues.len()];
         streams.iter().for_each(|stream| self.scene.ledger.forget_acks(*stream));
         self.wait_until(2 * RECOVERY_MS, |run| {
-            (0..seats.len()).for_each(|queue| run.keep_consuming(queue, &mut seats[queue]));
-            run.serve_all();
-            numbers::drain(run);
+            run.consume_all(&mut seats);
             if let Some(stream) = streams.iter().find(|it| !run.scene.ledger.is_all_acked(**it)) {
                 return Err(format!("D1: stream {stream} lacks a confirmed message"));
             }
             rest::check_queues_are_empty(&run.scene)
         });
+    }
+
+    /// Consumes from each queue with the client in its seat, and completes the deferred messages.
+    fn consume_all(&mut self, seats: &mut [Option<usize>]) {
+        for (queue, seat) in seats.iter_mut().enumerate() {
+            self.keep_consuming(queue, seat);
+        }
+        self.serve_all();
+        numbers::drain(self);
     }
 
     /// Makes sure that a queue has a consumer, if it exists: its owner or the client in `seat`. A
@@ -337,8 +344,7 @@ impl Run {
         self.repeat_and_wait(seat, |target| matches!(target, Target::Exchange(_)));
         let mut seats = vec![None; self.scene.plan.queues.len()];
         self.wait_until(RECOVERY_MS, |run| {
-            (DEAD..seats.len()).for_each(|queue| run.keep_consuming(queue, &mut seats[queue]));
-            run.serve_all();
+            run.consume_all(&mut seats);
             rest::check_queues_are_empty(&run.scene)
         });
     }
