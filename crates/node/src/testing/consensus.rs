@@ -56,6 +56,10 @@ pub(super) struct SimLog {
     pub(super) state: RaftState,
     /// The queues that have had an unclean promotion, including deleted ones.
     pub(super) unclean: BTreeSet<QueueId>,
+    /// The last leader of each queue.
+    leaders: BTreeMap<QueueId, NodeId>,
+    /// The queues whose leader has moved to another node, including deleted ones.
+    pub(super) moved: BTreeSet<QueueId>,
 }
 
 pub(super) fn topology() -> Topology {
@@ -69,7 +73,13 @@ pub(super) fn topology() -> Topology {
 impl SimLog {
     pub(super) fn new() -> Self {
         let state = RaftState { topology: topology(), metadata: Metadata::default() };
-        let mut log = Self { entries: Vec::new(), state, unclean: BTreeSet::new() };
+        let mut log = Self {
+            entries: Vec::new(),
+            state,
+            unclean: BTreeSet::new(),
+            leaders: BTreeMap::new(),
+            moved: BTreeSet::new(),
+        };
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
             log.add(LogCommand::Topology(command.into()), NodeId(0), Timestamp(0));
@@ -93,6 +103,13 @@ impl SimLog {
         let result = self.state.apply_command(&entry, from);
         let unclean = self.state.metadata.queues().filter(|(_, record)| record.lineage > 0);
         self.unclean.extend(unclean.map(|(queue, _)| queue));
+        for (queue, record) in self.state.metadata.queues() {
+            if let Some(leader) = record.leader
+                && self.leaders.insert(queue, leader.node).is_some_and(|old| old != leader.node)
+            {
+                self.moved.insert(queue);
+            }
+        }
         self.entries.push(LogEntry { entry, from, at });
         result
     }

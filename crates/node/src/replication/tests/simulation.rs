@@ -166,6 +166,13 @@ fn deletion_counts_unsent_and_resent_publishes_once() {
 }
 
 #[test]
+fn leader_that_misses_its_move_and_the_deletion_may_count_the_messages_too() {
+    let case = "1798972020322:DeduplicationExchange,Delete,ExclusiveQueue,MirroredTwoQueue,Purge,\
+                QuorumQueue,RaftSnapshots,Shutdown:1,5,6";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn reads_of_an_unavailable_stream_leave_room_for_other_queues() {
     assert_eq!(simulate(&Case::of(1_798_832_000_830), false).violation, None);
 }

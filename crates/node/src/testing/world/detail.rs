@@ -70,6 +70,11 @@ impl World {
         self.log.unclean.iter().copied()
     }
 
+    /// Returns the queues whose leader has moved since the last call, including deleted ones.
+    pub(crate) fn take_moved_queues(&mut self) -> Vec<QueueId> {
+        Vec::from_iter(std::mem::take(&mut self.log.moved))
+    }
+
     /// Returns whether a machine's process has applied the whole Raft log.
     pub(crate) fn is_caught_up(&self, of: usize) -> bool {
         self.machines[of].process.as_ref().is_some_and(|it| it.n_applied == self.n_entries())

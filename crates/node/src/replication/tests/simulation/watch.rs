@@ -77,8 +77,6 @@ pub(super) struct Watch {
 struct Committed {
     lineage: u32,
     upto: Position,
-    /// The last leader.
-    leader: Option<NodeId>,
     n_complete: usize,
     /// Whether the leader has released electable replicas, and the ISR is no majority yet.
     has_released: bool,
@@ -96,14 +94,6 @@ impl Watch {
         for (id, record) in scene.world.metadata().queues() {
             scene.assigned.insert(id);
             let committed = self.committed.entry(id).or_default();
-            if let Some(leader) = record.leader
-                && committed.leader.replace(leader.node).is_some_and(|old| old != leader.node)
-            {
-                match scene.index_of(id) {
-                    Some(queue) => scene.ledger.leader_moved(queue),
-                    None => scene.ledger.moves_interrupted(),
-                }
-            }
             let process = |node| Some((node, scene.world.metadata().node(node)?.incarnation));
             committed.in_sync = record.in_sync().filter_map(process).collect();
             let (n_electable, n_complete) = (record.electable().count(), record.complete().count());
@@ -116,6 +106,12 @@ impl Watch {
             }
         }
         // One event can commit both the promotion and the deletion of a queue.
+        for id in scene.world.take_moved_queues() {
+            match scene.index_of(id) {
+                Some(queue) => scene.ledger.leader_moved(queue),
+                None => scene.ledger.moves_interrupted(),
+            }
+        }
         for id in scene.world.unclean_queues() {
             scene.index_of(id).inspect(|queue| scene.ledger.promoted_unclean(*queue));
         }
