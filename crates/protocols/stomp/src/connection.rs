@@ -84,7 +84,7 @@ impl Stomp {
         let Turn { shell: ShellState { client, consumers, .. }, broker, out, now } = turn;
         (
             session,
-            Context { client, consumers, config, terms, broker, now: *now, assembled: None },
+            Context { client, consumers, config, terms, broker, now: *now },
             out,
         )
     }
@@ -134,8 +134,7 @@ impl Stomp {
             self.phase = Phase::Closing { until: turn.now.plus(CLOSE_WAIT_MS), has_failed: false };
         }
         let (session, mut cx, _) = self.split(turn);
-        cx.assembled = assembled;
-        session.handle(frame, &mut cx).map(|()| None)
+        session.handle(frame.within(assembled), &mut cx).map(|()| None)
     }
 
     fn connect<B: Broker>(&mut self, mut frame: Frame<'_>, turn: &mut Turn<'_, B>) -> Outcome {

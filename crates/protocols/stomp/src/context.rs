@@ -1,6 +1,5 @@
 //! The context of a frame, and its forms for the frontend's publisher and subscriber.
 
-use bytes::Bytes;
 use leveret_frontend::subscriber::{Consumers, SubscribeContext};
 use leveret_frontend::{
     ChannelStats, ClientState, ConnectionSettings, PublishContext, PublishHooks, Staged,
@@ -19,8 +18,6 @@ pub(crate) struct Context<'a, B> {
     pub(crate) terms: &'a Terms,
     pub(crate) broker: &'a mut B,
     pub(crate) now: Timestamp,
-    /// The buffer in which the current frame was collected, if it is large.
-    pub(crate) assembled: Option<&'a Bytes>,
 }
 
 impl<B> Context<'_, B> {

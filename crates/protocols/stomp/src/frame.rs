@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::str::FromStr;
 
+use bytes::Bytes;
+use leveret_frontend::assembly;
 use memchr::{memchr, memchr2};
 
 use crate::fault::{Fault, Outcome};
@@ -45,9 +47,21 @@ pub(crate) struct Frame<'a> {
     pub(crate) body: &'a [u8],
     /// `None` before the version is negotiated.
     version: Option<Version>,
+    /// The buffer that has the body, if a message may keep that instead of a copy.
+    buffer: Option<&'a Bytes>,
 }
 
 impl<'a> Frame<'a> {
+    /// Names the buffer in which the frame was collected.
+    pub(crate) fn within(self, buffer: Option<&'a Bytes>) -> Self {
+        Self { buffer, ..self }
+    }
+
+    /// Returns the body for a queue or a transaction to keep.
+    pub(crate) fn share_body(self) -> Bytes {
+        assembly::share(self.body, self.buffer)
+    }
+
     /// Returns the names and values of all headers, without their escapes.
     pub(crate) fn headers(self) -> impl Iterator<Item = (Cow<'a, [u8]>, Cow<'a, [u8]>)> {
         raw_headers(self.lines).map(move |(name, value)| (self.decode(name), self.value(value)))
@@ -81,8 +95,7 @@ impl<'a> Frame<'a> {
     }
 
     pub(crate) fn to_stored(self) -> StoredFrame {
-        let bytes = [self.lines, self.body].concat().into();
-        StoredFrame { bytes, lines_len: self.lines.len(), version: self.version }
+        StoredFrame { lines: self.lines.into(), body: self.share_body(), version: self.version }
     }
 
     // rabbitmq: the examples of STOMP 1.0 have a space after the colon
@@ -109,19 +122,19 @@ impl<'a> Frame<'a> {
 /// A copy of a SEND frame.
 #[derive(Debug)]
 pub(crate) struct StoredFrame {
-    bytes: Box<[u8]>,
-    lines_len: usize,
+    lines: Box<[u8]>,
+    body: Bytes,
     version: Option<Version>,
 }
 
 impl StoredFrame {
     pub(crate) fn view(&self) -> Frame<'_> {
-        let (lines, body) = self.bytes.split_at(self.lines_len);
-        Frame { command: b"SEND", lines, body, version: self.version }
+        let Self { lines, body, version } = self;
+        Frame { command: b"SEND", lines, body, version: *version, buffer: Some(body) }
     }
 
     pub(crate) fn n_bytes(&self) -> usize {
-        self.bytes.len()
+        self.lines.len() + self.body.len()
     }
 }
 
@@ -187,7 +200,7 @@ impl Splitter {
         let command = input[..head.lines_start].trim_ascii_end();
         let lines = &input[head.lines_start..head.lines_end];
         let body = &input[head.body_start..end];
-        Ok(Some((Frame { command, lines, body, version }, end + 1)))
+        Ok(Some((Frame { command, lines, body, version, buffer: None }, end + 1)))
     }
 
     /// Returns the size that the incomplete frame has announced, or 0.

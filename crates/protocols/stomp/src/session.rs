@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_codec::Table;
-use leveret_frontend::assembly;
 use leveret_frontend::connection::Operations;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
@@ -434,8 +433,7 @@ impl StompSession {
             self.address.push(name.len() as u8);
             self.address.extend_from_slice(name.as_bytes());
         }
-        let shared = (frame.body.len() >= BODY_BY_REFERENCE)
-            .then(|| assembly::share(frame.body, cx.assembled));
+        let shared = (frame.body.len() >= BODY_BY_REFERENCE).then(|| frame.share_body());
         let body = shared.as_ref().map_or(Body::Inline(frame.body), Body::Shared);
         let message = Message { address: &self.address, mandatory: false, properties, body };
         let context = &mut cx.for_publisher(&mut self.stats, self.staged.as_deref_mut());
