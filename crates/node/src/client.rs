@@ -5,6 +5,7 @@
 
 mod batch;
 mod broker;
+mod catch_up;
 mod commands;
 mod confirm_sampler;
 mod errands;

@@ -18,6 +18,7 @@ use leveret_frontend::{
 
 use super::batch::Batches;
 use super::broker::NodeBroker;
+use super::catch_up::{CatchUp, Idle};
 use super::gate::PublishGate;
 use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
@@ -32,10 +33,6 @@ use crate::stats::{Growth, Sender};
 /// The unwritten output from which a connection's send timeout runs although it waits for memory.
 /// Its client may be stuck in a write, while its unread deliveries hold that very memory.
 const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
-
-/// More input than the two ends of a socket usually hold, in bytes. A client that never pauses has
-/// caught up after that much.
-const SOCKET_BUFFERS_BYTES: usize = 16 << 20;
 
 /// How often a close that waits for publishes checks them, in milliseconds.
 const CLOSE_POLL_MS: u64 = 20;
@@ -56,8 +53,7 @@ pub struct ClientSession<P> {
     now: Timestamp,
     pause: Pause,
     held_close: HeldClose,
-    /// The bytes counted towards [`SOCKET_BUFFERS_BYTES`].
-    input_bytes: usize,
+    catch_up: CatchUp,
     gate: PublishGate,
     /// Whether the socket is lost, so that the remaining input must not wait.
     is_finishing: bool,
@@ -89,7 +85,7 @@ impl<P: Protocol> ClientSession<P> {
             now: Timestamp(0),
             pause: Pause::default(),
             held_close: HeldClose::default(),
-            input_bytes: 0,
+            catch_up: CatchUp::default(),
             gate: PublishGate::default(),
             is_finishing: false,
             out: Output::default(),
@@ -123,11 +119,7 @@ impl<P: Protocol> ClientSession<P> {
         } else if used > 0 && self.connection.incomplete_input().largest == 0 {
             self.gate.note_other_input();
         }
-        self.input_bytes += used;
-        if self.input_bytes > SOCKET_BUFFERS_BYTES {
-            self.input_bytes = 0;
-            self.handle.presence.note_caught_up(self.services.state.n_interruptions(), now);
-        }
+        self.catch_up.note_input(used, &self.handle, &self.services.state, now);
         self.note_input(input.len() - used);
         self.deliver(Taking::ForClient, now);
         used
@@ -237,18 +229,9 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn note_idle(&mut self, is_drained: bool, now: Timestamp) {
         let n_interruptions = self.services.state.n_interruptions();
-        let presence = &self.handle.presence;
-        let has_waited = presence.is_behind()
-            || presence.interruptions_before_input(n_interruptions) < n_interruptions;
-        if !self.is_served(now) {
-            self.input_bytes = 0;
-            presence.note_held(n_interruptions);
-        } else if !is_drained {
-            presence.note_behind();
-        } else if !has_waited || !self.connection.has_buffered_input() {
-            self.input_bytes = 0;
-            presence.note_drained(n_interruptions, now);
-        }
+        let served = if is_drained { Idle::Drained } else { Idle::Behind };
+        let idle = if self.is_served(now) { served } else { Idle::Held };
+        self.catch_up.note_idle(idle, &self.connection, &self.handle, n_interruptions, now);
     }
 
     #[inline]
