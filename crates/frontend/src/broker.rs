@@ -180,6 +180,12 @@ pub trait Broker: ReleasedMethods {
     /// is to go on instead.
     fn await_turn(&mut self, channel: ChannelKey) -> bool;
 
+    /// Like [`Self::await_turn`], for a turn in which a huge body of `bytes` is published. It waits
+    /// as the upload of that body would.
+    fn await_huge_turn(&mut self, channel: ChannelKey, _bytes: usize) -> bool {
+        self.await_turn(channel)
+    }
+
     /// Returns whether the client's close has to wait for publishes that the node holds back.
     /// `channel` then gets [`Event::next_turn`] repeatedly, the last time when the wait is over.
     #[doc(hidden)]

@@ -485,6 +485,12 @@ impl Reservation {
         self.is_waiting
     }
 
+    /// Returns whether it has the overdraft or a turn, for which others wait.
+    #[must_use]
+    pub fn has_precedence(&self) -> bool {
+        self.charge.budget.line.lock().has_precedence(self.ticket)
+    }
+
     /// Counts at least `bytes`, which are in use already.
     pub fn cover(&mut self, bytes: usize) {
         self.charge.resize(bytes.max(self.bytes()));

@@ -112,7 +112,7 @@ pub(crate) use self::send_queues::Sender;
 pub(crate) use self::shards::Shards;
 pub(crate) use self::timers::{AT_ONCE, Armed, Timer};
 pub(crate) use self::turn::{
-    DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
+    AwaitedTurn, DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
 };
 pub use self::watch::LinkWatch;
 pub(crate) use self::work::{count_entries, count_visits};

@@ -214,6 +214,10 @@ impl Line {
         }
     }
 
+    pub(super) fn has_precedence(&self, ticket: Ticket) -> bool {
+        self.overdrawn == Some(ticket) || self.turns.contains(&ticket)
+    }
+
     pub(super) fn has_huge(&self) -> bool {
         self.turns.contains(&self.last_turn) || Arc::strong_count(&self.huge_bodies) > 1
     }

@@ -4,7 +4,8 @@
 //!    every queue for room. After a wait, [`Commit::recheck_rights`] follows. A refusal has changed
 //!    nothing.
 //! 2. Publish. The queues now accept the messages even if others have taken the room since. A
-//!    commit whose copies exceed a turn takes several, so that backpressure applies to it.
+//!    commit whose copies exceed a turn takes several, so that backpressure applies to it. A huge
+//!    message waits until no other member of the cluster has one.
 //! 3. Settle, which the protocol does once every message is confirmed.
 //!
 //! Queues on different nodes cannot change in one step. A crash or an outage after the check can
@@ -48,6 +49,8 @@ pub struct Commit {
     refusal: Option<PublishOutcome>,
     progress: Progress,
     n_published: usize,
+    /// Whether the next part may contain a huge message.
+    has_huge_turn: bool,
     /// Whether nothing can refuse the published messages.
     is_certain: bool,
 }
@@ -127,6 +130,7 @@ impl Commit {
             refusal,
             progress: Progress::Checking,
             n_published: 0,
+            has_huge_turn: false,
             is_certain: true,
         }
     }
@@ -246,8 +250,9 @@ impl Commit {
         }
         loop {
             let bytes_max = broker.turn_bytes_max();
+            let may_begin = self.has_huge_turn || self.next_huge_bytes(broker).is_none();
             // A commit that fits one turn is not split because others have used a part of it.
-            if client.budget.committed_bytes < bytes_max {
+            if may_begin && client.budget.committed_bytes < bytes_max {
                 client.budget.committed_bytes +=
                     self.publish_part(bytes_max, hooks, client, broker, now);
             }
@@ -256,7 +261,13 @@ impl Commit {
                 self.progress = Progress::Published;
                 return;
             }
-            if broker.await_turn(self.key) {
+            let huge_bytes = self.next_huge_bytes(broker);
+            self.has_huge_turn = huge_bytes.is_some();
+            let must_wait = match huge_bytes {
+                Some(bytes) => broker.await_huge_turn(self.key, bytes),
+                None => broker.await_turn(self.key),
+            };
+            if must_wait {
                 client.budget.end_turn();
                 self.progress = Progress::AwaitsTurn;
                 // The rejection of this part may still be on its way when the last is published.
@@ -267,7 +278,17 @@ impl Commit {
         }
     }
 
-    /// Publishes the next messages until their copies reach `bytes_max`, and returns their size.
+    /// Returns the size of the huge body for which the next part needs a turn. The first part waits
+    /// for one anywhere in the commit, so that the wait splits no commit that fits one turn.
+    fn next_huge_bytes(&self, broker: &impl Broker) -> Option<usize> {
+        let huge = broker.environment().memory.limits().huge;
+        let n_ahead = if self.n_published == 0 { usize::MAX } else { 1 };
+        let ahead = self.messages.iter_from(self.n_published).take(n_ahead);
+        ahead.map(|(stored, _)| stored.body().len()).find(|bytes| *bytes > huge)
+    }
+
+    /// Publishes the next messages until their copies reach `bytes_max`, or up to a huge one that
+    /// has no turn. Returns their size.
     fn publish_part<B: Broker>(
         &mut self,
         bytes_max: usize,
@@ -277,9 +298,13 @@ impl Commit {
         now: Timestamp,
     ) -> usize {
         let is_admitted = broker.environment().level.queue_format() >= QueueFormat::V4;
+        let huge = broker.environment().memory.limits().huge;
         let mut bytes = 0;
         let mut current = None;
         for (stored, route) in self.messages.iter_from(self.n_published) {
+            if stored.body().len() > huge && !std::mem::take(&mut self.has_huge_turn) {
+                break;
+            }
             // A duplicate shares the fate of its original, which may be refused.
             self.is_certain &= is_admitted && !route.is_deferred;
             let sections = stored.sections();

@@ -33,7 +33,7 @@ use parking_lot::RwLockReadGuard;
 use super::ClientServices;
 use super::batch::{Batches, Push};
 use super::flush::{count_acks, flush_publishes, flush_settles, source_of};
-use crate::state::{ConnectionHandle, Turn};
+use crate::state::{AwaitedTurn, ConnectionHandle, Turn};
 use crate::stats::Sender;
 
 /// One connection's access to the node during one turn.
@@ -365,8 +365,12 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn await_turn(&mut self, channel: ChannelKey) -> bool {
+        self.await_huge_turn(channel, 0)
+    }
+
+    fn await_huge_turn(&mut self, channel: ChannelKey, bytes: usize) -> bool {
         let Some((_, mail)) = &mut self.turn.local else { unreachable!("a connection runs it") };
-        mail.awaiting_turn.push_back(channel);
+        mail.awaiting_turn.push_back(AwaitedTurn { channel, huge_bytes: bytes });
         true
     }
 

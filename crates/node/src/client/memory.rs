@@ -8,14 +8,17 @@ mod tests;
 mod upload;
 
 use std::sync::Arc;
+use std::task::Waker;
 
 use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::Output;
-use leveret_frontend::memory::{Charge, CloseReason, IncompleteInput, MemoryBudget, MemoryUse};
+use leveret_frontend::memory::{
+    Admission, Charge, CloseReason, Holder, IncompleteInput, MemoryBudget, MemoryUse, Reservation,
+};
 
 use self::slot::Slot;
 use self::upload::Upload;
-use crate::state::NodeState;
+use crate::state::{ConnectionHandle, NodeState};
 
 pub(super) use self::upload::Reader;
 
@@ -89,6 +92,8 @@ pub(super) struct ConnectionMemory {
     /// The input that the protocol has left to its caller, in bytes.
     unparsed: usize,
     output: Option<Box<LargeOutput>>,
+    /// The place in line of a huge body that a commit is about to publish.
+    commit: Option<Box<Reservation>>,
 }
 
 struct LargeOutput {
@@ -163,6 +168,38 @@ impl ConnectionMemory {
         }
         let Some(slot) = &mut self.slot else { return Ok(()) };
         slot.reserve(budgets.slots, reader).inspect_err(|_| self.slot = None)
+    }
+
+    /// Asks for the turn and the room for a huge body that a commit publishes. Returns whether the
+    /// commit may go on; otherwise `waker` is woken when to ask again.
+    pub(super) fn reserve_commit(
+        &mut self,
+        budget: &Arc<MemoryBudget>,
+        bytes: usize,
+        client: &ConnectionHandle,
+        waker: &Waker,
+    ) -> bool {
+        // The connection is not read meanwhile, so its commit must not wait for its own upload.
+        if self.upload.as_ref().is_some_and(|upload| upload.has_precedence()) {
+            return true;
+        }
+        let reservation = self.commit.get_or_insert_with(|| {
+            let mut reservation = budget.reservation(MemoryUse::Uploads, Some(client.id));
+            reservation.assign(Holder::Vhost(client.opened_vhost()));
+            Box::new(reservation)
+        });
+        // A body that can never fit is in memory already, and only its commit frees that.
+        reservation.grow_to(bytes, waker) != Admission::Waiting
+    }
+
+    /// Gives up that reservation. The body counts by itself once it is published.
+    pub(super) fn release_commit(&mut self) {
+        self.commit = None;
+    }
+
+    /// Returns whether a commit waits for that reservation.
+    pub(super) fn is_commit_waiting(&self) -> bool {
+        self.commit.is_some()
     }
 
     /// Returns whether the socket must not be read for lack of memory.

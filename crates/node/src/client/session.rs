@@ -27,7 +27,7 @@ use super::pause::Pause;
 use super::ready::{ReadyConsumers, Recipient};
 use super::silence::SilenceTimer;
 use super::{ClientServices, errands, handshake};
-use crate::state::{ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
+use crate::state::{AwaitedTurn, ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
 use crate::stats::{Growth, Sender};
 
 /// The unwritten output from which a connection's send timeout runs although it waits for memory.
@@ -288,7 +288,7 @@ impl<P: Protocol> ClientSession<P> {
             self.pause.end(now);
         }
         if self.awaits_turn() {
-            self.continue_publishing(now);
+            self.continue_publishing(now, waker);
         }
         self.ready.append(&mut self.mail.ready);
         for retry in std::mem::take(&mut self.mail.retries) {
@@ -380,22 +380,36 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether a commit or a batch waits for nothing but the gate.
     fn can_continue(&self, now: Timestamp) -> bool {
-        self.awaits_turn() && !self.is_throttled(now) && self.services.state.is_current(now)
+        self.awaits_turn() && self.may_publish(now) && !self.memory.is_commit_waiting()
+    }
+
+    fn may_publish(&self, now: Timestamp) -> bool {
+        !self.is_throttled(now) && self.services.state.is_current(now)
     }
 
     /// Gives the next commit or batch its turn, if the node has room.
     #[cold]
-    fn continue_publishing(&mut self, now: Timestamp) {
-        if !self.can_continue(now) {
+    fn continue_publishing(&mut self, now: Timestamp, waker: &Waker) {
+        let state = &self.services.state;
+        let AwaitedTurn { channel, huge_bytes } = self.local.awaiting_turn[0];
+        if !self.may_publish(now) {
+            // It keeps no place in line that it could not use.
+            return self.memory.release_commit();
+        }
+        if self.is_gate_closed() || state.letter_throttle().is_disk_exhausted() {
+            self.pause.begin_at_gate(self.handle.id, now);
+        } else if huge_bytes == 0
+            || state.connections().is_shutting_down()
+            || self.memory.reserve_commit(state.memory(), huge_bytes, &self.handle, waker)
+        {
+            self.local.awaiting_turn.pop_front();
+            self.held_close.note_progress(now);
+            state.connections().note_continued();
+            self.handle_events(vec![Event::next_turn(channel)], now);
+        } else {
             return;
         }
-        if self.is_gate_closed() || self.services.state.letter_throttle().is_disk_exhausted() {
-            self.pause.begin_at_gate(self.handle.id, now);
-        } else if let Some(channel) = self.local.awaiting_turn.pop_front() {
-            self.held_close.note_progress(now);
-            self.services.state.connections().note_continued();
-            self.handle_events(vec![Event::next_turn(channel)], now);
-        }
+        self.memory.release_commit();
     }
 
     #[inline]
@@ -650,6 +664,7 @@ impl<P: Protocol> ClientSession<P> {
         let ended = [ConnectionState::Closing, ConnectionState::Closed];
         if self.awaits_turn() && ended.contains(&self.connection.state()) {
             self.local.awaiting_turn.clear();
+            self.memory.release_commit();
         } else if self.awaits_turn() && !was_waiting {
             self.held_close.note_progress(now);
         }

@@ -111,10 +111,17 @@ pub(crate) enum ProxyWork {
 pub(crate) struct LocalMail {
     pub(crate) events: Vec<Event>,
     pub(crate) ready: Vec<Ready>,
-    /// The channels whose commits or batches continue in later turns.
-    pub(crate) awaiting_turn: VecDeque<ChannelKey>,
+    pub(crate) awaiting_turn: VecDeque<AwaitedTurn>,
     /// The connection's own channel, while the client's close waits for its publishes.
     pub(crate) waiting_close: Option<ChannelKey>,
+}
+
+/// A commit or a batch that continues in a later turn.
+#[derive(Clone, Copy)]
+pub(crate) struct AwaitedTurn {
+    pub(crate) channel: ChannelKey,
+    /// The size of the huge body that it then publishes, or 0.
+    pub(crate) huge_bytes: usize,
 }
 
 impl<'a> Turn<'a> {

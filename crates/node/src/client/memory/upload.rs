@@ -97,6 +97,11 @@ impl Upload {
         self.reservation.is_waiting()
     }
 
+    /// Returns whether other huge messages wait for this upload to finish.
+    pub(super) fn has_precedence(&self) -> bool {
+        self.reservation.has_precedence()
+    }
+
     /// Returns the reserved bytes that have not arrived.
     pub(super) fn room(&self) -> usize {
         self.reservation.bytes() - self.received()

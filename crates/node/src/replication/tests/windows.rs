@@ -1,5 +1,6 @@
 //! Tests that large publishes enter the replication logs only as far as all replicas have room.
 
+use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use leveret_cluster::metadata::NodeRole;
 use leveret_engine::{Body, NewRecord, QueueId, Table, Timestamp};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_frontend::memory::{Admission, Charge, MemoryLimits, MemoryUse, StalledPublishes};
 use leveret_protocol_amqp10::testing::{WIDE, login, sender};
 use leveret_protocol_amqp10::{Connection, Settings, Transport};
@@ -366,13 +368,99 @@ fn shutdown_sends_the_publishes_that_a_full_follower_holds_up() {
     assert_eq!(n_confirmed(&mut world, &mut clients), 8);
 }
 
+/// Lets a message above a share count as huge.
+fn limit_huge_messages(world: &World) {
+    for at in 0..3 {
+        let memory = world.node(at).unwrap().memory();
+        memory.set_limits(MemoryLimits { huge: SHARE_BYTES, ..memory.limits() });
+    }
+}
+
+/// Runs for half a second, in which the nodes take turns.
+fn review_turns(world: &mut World, client: &mut Amqp) {
+    for _ in 0..5 {
+        (0..3).for_each(|at| world.node(at).unwrap().resources().review_huge_turns(world.time()));
+        world.pump();
+        world.run_for(100);
+        client.send(world.time());
+    }
+}
+
+/// Returns a client of the first node with a small and a huge message in an open transaction.
+fn open_huge_transaction(world: &World) -> Amqp {
+    let mut client = Amqp::connect(world.node(0).unwrap(), world.time());
+    client.call(Amqp::TX_SELECT).publish("", "q1", &[]);
+    client.publish_body(("", "q1"), &[], None, &vec![0; 2 * SHARE_BYTES]).flush(world.time());
+    limit_huge_messages(world);
+    client
+}
+
+fn length(world: &World, queue: QueueId) -> u64 {
+    world.node(0).unwrap().state().queues().get(queue).unwrap().queue.lock().n_messages()
+}
+
+#[test]
+fn commit_with_a_huge_message_waits_whole_while_another_node_has_one() {
+    let (mut world, [queue, ..]) = cluster();
+    let mut client = open_huge_transaction(&world);
+    let other = world.node(1).unwrap().memory().track(vec![0; 2 * SHARE_BYTES].into());
+    review_turns(&mut world, &mut client);
+
+    client.call(Amqp::TX_COMMIT).send(world.time());
+    review_turns(&mut world, &mut client);
+    assert_eq!(length(&world, queue), 0);
+    assert!(!client.session.has_work());
+
+    drop(other);
+    review_turns(&mut world, &mut client);
+    assert_eq!(length(&world, queue), 2);
+    assert_eq!(world.node(0).unwrap().memory().used_for(MemoryUse::Uploads), 0);
+}
+
+#[test]
+fn commit_that_cannot_publish_keeps_no_place_in_line() {
+    let (mut world, [queue, ..]) = cluster();
+    let mut client = open_huge_transaction(&world);
+    client.call(Amqp::TX_COMMIT).send(world.time());
+    client.send(world.time());
+    let memory = Arc::clone(world.node(0).unwrap().memory());
+    assert_eq!(memory.n_waiting(), 1);
+
+    world.node(0).unwrap().close_all("closed");
+    for _ in 0..2 {
+        client.send(world.time());
+        world.run_for(BUFFERED_INPUT_WAIT_MS);
+    }
+    assert!(!client.session.is_open());
+    assert_eq!((memory.n_waiting(), length(&world, queue)), (0, 0));
+}
+
+#[test]
+fn commit_does_not_wait_for_the_turn_of_its_own_connection() {
+    let (mut world, [queue, ..]) = cluster();
+    let mut client = open_huge_transaction(&world);
+    // Another channel announces a huge message, and sends none of its body.
+    client.method(2, (20, 10), b"\0");
+    review_turns(&mut world, &mut client);
+    client.method(2, (60, 40), b"\0\0\0\x02q2\0");
+    let size = (2 * SHARE_BYTES as u64).to_be_bytes();
+    client.frame(2, 2, &[&[0, 60, 0, 0][..], &size, &[0, 0]].concat());
+    review_turns(&mut world, &mut client);
+    for _ in 0..=SHARE_BYTES / 65_536 {
+        client.frame(3, 2, &vec![0; 65_536]);
+    }
+    client.call(Amqp::TX_COMMIT);
+    review_turns(&mut world, &mut client);
+    assert_eq!(length(&world, queue), 2);
+}
+
 #[test]
 fn turn_for_a_huge_message_outlasts_a_reconnect() {
     let (mut world, _) = cluster();
+    limit_huge_messages(&world);
     let mut uploads = Vec::new();
     for at in 0..2 {
         let memory = world.node(at).unwrap().memory();
-        memory.set_limits(MemoryLimits { huge: SHARE_BYTES, ..memory.limits() });
         let mut upload = memory.reservation(MemoryUse::Uploads, None);
         assert_eq!(upload.grow_to(2 * SHARE_BYTES, Waker::noop()), Admission::Waiting);
         uploads.push(upload);
