@@ -51,6 +51,8 @@ pub enum MemoryUse {
     Unstored,
     /// The ops in replication logs.
     Logs,
+    /// Input that waits for an answer of the node or of an authentication backend.
+    HeldInput,
 }
 
 /// Returns the bytes of a block besides the bodies that [`MemoryBudget::track`] counts.
@@ -126,7 +128,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 6],
+    by_use: [AtomicUsize; 7],
     /// See [`Self::set_pinned_log_bytes`].
     pinned_log_bytes: AtomicUsize,
     limit: AtomicUsize,
@@ -318,6 +320,12 @@ impl MemoryBudget {
     #[must_use]
     pub fn track_turn(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         Tracked::wrap(self.charge(MemoryUse::Messages, 0), bytes)
+    }
+
+    /// Prolongs the turn until the result is dropped, if `bytes` are huge.
+    #[must_use]
+    pub fn hold_turn(&self, bytes: usize) -> Option<Arc<()>> {
+        (bytes > self.limits().huge).then(|| Arc::clone(&self.line.lock().huge_bodies))
     }
 
     /// Returns an empty reservation, whose place in line is behind all existing ones.
@@ -529,9 +537,7 @@ struct Tracked {
 
 impl Tracked {
     fn wrap(charge: Charge, bytes: Bytes) -> Bytes {
-        let budget = &charge.budget;
-        let is_huge = bytes.len() > budget.limits().huge;
-        let turn = is_huge.then(|| Arc::clone(&budget.line.lock().huge_bodies));
+        let turn = charge.budget.hold_turn(bytes.len());
         Bytes::from_owner(Self { bytes, _charge: charge, _turn: turn })
     }
 }

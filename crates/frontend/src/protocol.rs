@@ -33,7 +33,8 @@
 //! - When the node answers a call: `Subscriber::absorb` first; for a consumer, `on_subscribed` or
 //!   `on_unsubscribed`, and `on_cancelled` for `Event::Cancelled`.
 //! - When a publish, declare or subscribe returns: `Operations::must_repeat`; if that is true, it
-//!   keeps the operation until `Operations::poll` returns true.
+//!   keeps the operation until `Operations::poll` returns true, and counts a kept message in
+//!   `held_input_bytes`.
 //! - When the node delivers: `Consumers::recipient` and `Subscriber::deliver`.
 //! - When the node raises or clears an alarm: `ConnectionCore::on_alarm`.
 //! - When the node ticks: `ConnectionCore::set_input_paused`, `track_backpressure` and `tick`, and
@@ -150,6 +151,13 @@ pub trait Protocol: Sized {
     /// Returns the incomplete messages that it holds. The node reserves their memory before it
     /// reads on. Called after every read, so it must be cheap.
     fn incomplete_input(&self) -> IncompleteInput;
+
+    /// Returns the bytes of complete frames and messages that it keeps, outside
+    /// [`incomplete_input`](Self::incomplete_input) and transactions, until the node or an
+    /// authentication backend answers. Called after every turn, so it must be cheap.
+    fn held_input_bytes(&self) -> usize {
+        0
+    }
 
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.

@@ -67,6 +67,11 @@ pub trait Wire {
     /// Returns the memory that the inbox needs.
     fn incomplete_input(&self, inbox: &[u8], halt: Halt) -> IncompleteInput;
 
+    /// Returns the bytes that it has taken from the inbox, and keeps until an answer.
+    fn held_input_bytes(&self) -> usize {
+        0
+    }
+
     /// Handles any event but an alarm.
     fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>);
 
@@ -415,6 +420,10 @@ impl<W: Wire> Protocol for Shell<W> {
 
     fn incomplete_input(&self) -> IncompleteInput {
         self.wire.incomplete_input(&self.state.inbox, self.halt)
+    }
+
+    fn held_input_bytes(&self) -> usize {
+        self.wire.held_input_bytes()
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -1,6 +1,7 @@
-//! A connection's part of the node's memory budget: its incomplete messages and its unread output.
-//! Hot path; a connection with little of both holds nothing.
+//! A connection's part of the node's memory budget: its incomplete messages, its held input and its
+//! unread output. Hot path; a connection with little of those holds nothing.
 
+mod held;
 mod progress;
 mod slot;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use leveret_frontend::memory::{
     Admission, Charge, CloseReason, Holder, IncompleteInput, MemoryBudget, MemoryUse, Reservation,
 };
 
+use self::held::HeldInput;
 use self::slot::Slot;
 use self::upload::Upload;
 use crate::state::{ConnectionHandle, NodeState};
@@ -91,6 +93,7 @@ pub(super) struct ConnectionMemory {
     slot: Option<Box<Slot>>,
     /// The input that the protocol has left to its caller, in bytes.
     unparsed: usize,
+    held: Option<Box<HeldInput>>,
     output: Option<Box<LargeOutput>>,
     /// The place in line of a huge body that a commit is about to publish.
     commit: Option<Box<Reservation>>,
@@ -137,6 +140,23 @@ impl ConnectionMemory {
         }
     }
 
+    /// Records the complete input that the protocol keeps until it gets an answer.
+    #[inline]
+    pub(super) fn note_held(
+        &mut self,
+        budget: &Arc<MemoryBudget>,
+        bytes: usize,
+        client: &ConnectionHandle,
+        now: Timestamp,
+    ) {
+        if bytes == 0 {
+            self.held = None;
+        } else {
+            let new = || Box::new(HeldInput::new(budget, client.opened_vhost()));
+            self.held.get_or_insert_with(new).note_size(bytes, now);
+        }
+    }
+
     /// Records that a message was completed.
     #[inline]
     pub(super) fn note_completed(&mut self) {
@@ -157,6 +177,7 @@ impl ConnectionMemory {
         budgets: Budgets<'_>,
         mut reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
+        reader.wants_read &= !self.held.as_ref().is_some_and(|held| held.is_waiting());
         if let Some(upload) = &mut self.upload {
             if let Err(error) = upload.reserve(budgets.memory, reader) {
                 self.upload = None;
@@ -207,6 +228,7 @@ impl ConnectionMemory {
     pub(super) fn is_waiting(&self) -> bool {
         self.upload.as_ref().is_some_and(|upload| upload.is_waiting())
             || self.slot.as_ref().is_some_and(|slot| slot.is_waiting())
+            || self.held.as_ref().is_some_and(|held| held.is_waiting())
     }
 
     /// Returns the most bytes of the next read. `is_congested` is whether the disk is behind.
@@ -217,7 +239,7 @@ impl ConnectionMemory {
             0
         } else if budgets.slots.is_exhausted() {
             room().max(slot::FREE_BYTES)
-        } else if budgets.memory.is_exhausted() || is_congested {
+        } else if budgets.memory.is_exhausted() || is_congested || held::lacks_room(budgets.memory) {
             room().max(SHORT_READ_BYTES)
         } else {
             usize::MAX
@@ -276,11 +298,12 @@ impl ConnectionMemory {
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let output = self.output.as_ref().map(|large| large.free_at);
-        if self.upload.is_none() && self.slot.is_none() {
+        if self.upload.is_none() && self.slot.is_none() && self.held.is_none() {
             return output;
         }
         let upload = self.upload.as_ref().and_then(|upload| upload.deadline());
         let slot = self.slot.as_ref().and_then(|slot| slot.deadline());
-        [output, upload, slot].into_iter().flatten().min()
+        let held = self.held.as_ref().and_then(|held| held.deadline());
+        [output, upload, slot, held].into_iter().flatten().min()
     }
 }

@@ -674,6 +674,8 @@ impl<P: Protocol> ClientSession<P> {
             self.handle_events(events, now);
         }
         self.connection.batch_end(&mut self.out);
+        let held_bytes = self.connection.held_input_bytes();
+        self.memory.note_held(self.services.state.memory(), held_bytes, &self.handle, now);
         if self.services.peers.membership().is_some() {
             let messages = self.connection.counters().messages;
             self.leased.note_fetched(messages.get + messages.get_no_ack, &self.out);

@@ -155,8 +155,13 @@ impl Channel {
     /// Buffers a frame until the pending call completes.
     pub(crate) fn buffer_frame<B>(&mut self, frame: &Frame<'_>, context: &mut Context<'_, B>) {
         let cost = self.buffered.push(frame);
-        self.buffered_bytes += cost;
-        context.shared.buffered_bytes += cost;
+        self.count_buffered(cost, context.shared);
+    }
+
+    /// Counts input that waits for the pending call, until [`Self::take_buffered`] or the close.
+    fn count_buffered(&mut self, bytes: usize, shared: &mut Shared) {
+        self.buffered_bytes += bytes;
+        shared.buffered_bytes += bytes;
     }
 
     /// Takes the buffered frames.

@@ -219,6 +219,10 @@ impl Protocol for Connection {
         self.shared.incomplete
     }
 
+    fn held_input_bytes(&self) -> usize {
+        self.shared.buffered_bytes
+    }
+
     fn set_input_paused(&mut self, paused: bool) {
         self.core.set_input_paused(paused);
     }

@@ -696,6 +696,10 @@ impl Protocol for Connection {
         }
     }
 
+    fn held_input_bytes(&self) -> usize {
+        self.shared.undecided.as_ref().map_or(0, |message| message.payload.len())
+    }
+
     fn set_input_paused(&mut self, paused: bool) {
         // The node's answer includes the connection's own pauses, which may end before the next.
         self.shared.core.set_input_paused(paused && self.wants_read());

@@ -343,6 +343,11 @@ impl Wire for Stomp {
         IncompleteInput { buffered: inbox.len(), missing, largest }
     }
 
+    #[inline]
+    fn held_input_bytes(&self) -> usize {
+        self.session.held_send_bytes()
+    }
+
     fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>) {
         let mut result = Ok(());
         match event {

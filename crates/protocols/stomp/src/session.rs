@@ -162,6 +162,16 @@ impl StompSession {
         self.wait.is_some() || !self.ops.is_empty()
     }
 
+    /// Returns the size of a SEND that waits for its queues or for a backend. Those of a COMMIT
+    /// count with their transaction.
+    #[inline]
+    pub(crate) fn held_send_bytes(&self) -> usize {
+        match self.ops.iter().find(|op| !matches!(op, Op::Topology(_) | Op::Subscribe(_))) {
+            Some(Op::Publish(frame)) if self.staged.is_none() => frame.n_bytes(),
+            _ => 0,
+        }
+    }
+
     /// Executes a frame, or starts to. The session must not be busy.
     pub(crate) fn handle<B: Broker>(
         &mut self,

@@ -17,11 +17,12 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     let limits = budget.limits();
     let closes = budget.closes().by_reason();
     let messages = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Unstored, MemoryUse::Logs];
+    let sum = |uses: &[MemoryUse]| uses.iter().map(|it| budget.used_for(*it) as u64).sum();
     MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,
-        uploads_bytes: budget.used_for(MemoryUse::Uploads) as u64,
-        messages_bytes: messages.map(|purpose| budget.used_for(purpose) as u64).iter().sum(),
+        uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::HeldInput]),
+        messages_bytes: sum(&messages),
         output_bytes: budget.used_for(MemoryUse::Output) as u64,
         waiting_reservations: budget.n_waiting() as u64,
         waiting_connections: budget.waiting_connections().len() as u64,

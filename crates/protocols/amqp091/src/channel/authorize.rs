@@ -43,6 +43,13 @@ impl Operation {
             },
         }
     }
+
+    fn message_bytes(&self) -> usize {
+        match self {
+            Self::Method(_) => 0,
+            Self::Publish { properties, body, .. } => properties.len() + body.len(),
+        }
+    }
 }
 
 impl Channel {
@@ -61,7 +68,13 @@ impl Channel {
         if !operations.must_repeat(&failed, self.key, client, context.broker, context.now) {
             return failed;
         }
-        self.resume(Box::new(Authorizing { operations, operation: operation() }), context)
+        let operation = operation();
+        let message_bytes = operation.message_bytes();
+        self.resume(Box::new(Authorizing { operations, operation }), context)?;
+        if self.is_waiting() {
+            self.count_buffered(message_bytes, context.shared);
+        }
+        Ok(())
     }
 
     /// Polls the backend's response, if the channel waits for one.
