@@ -226,6 +226,24 @@ impl Producer {
         self.sent.get(self.n_sent).is_some_and(|unsent| unsent.first < number)
     }
 
+    /// Confirms the unsent publishes below `number` without sending them, because a purge would
+    /// remove them. Returns how many they are.
+    pub(super) fn purge_unsent_before(&mut self, number: u64, confirms: &mut Vec<Confirm>) -> u64 {
+        let n_unsent = self.n_unsent();
+        let first_block = self.n_sent;
+        while self.has_unsent_before(number) {
+            assert!(self.sent[self.n_sent].end() <= number, "a request ends its batch");
+            self.note_credit();
+            self.n_sent += 1;
+        }
+        let n_purged = n_unsent - self.n_unsent();
+        if n_purged > 0 {
+            let first = self.sent[first_block].first;
+            self.confirm(first, (number - first) as u32, ConfirmOutcome::Accepted, confirms);
+        }
+        n_purged
+    }
+
     /// Returns whether a publish below `number` is unconfirmed.
     pub(super) fn has_unconfirmed_before(&self, number: u64) -> bool {
         self.sent.front().is_some_and(|oldest| oldest.first < number)
@@ -444,6 +462,21 @@ mod tests {
         push(&mut publisher, 1, 3);
         publisher.rewind();
         assert_eq!(drain_unsent(&mut publisher), [(0, 3, 1)]);
+    }
+
+    #[test]
+    fn purge_takes_only_the_unsent_publishes_before_it() {
+        let mut publisher = Producer::new(PRODUCER, None);
+        push(&mut publisher, 2, 1);
+        drain_unsent(&mut publisher);
+        push(&mut publisher, 3, 3);
+        push(&mut publisher, 1, 6);
+        let mut confirms = Vec::new();
+        assert_eq!(publisher.purge_unsent_before(6, &mut confirms), 3);
+        assert_eq!(Vec::from_iter(confirms.iter().map(|it| (it.first_tag, it.n))), [(3, 3)]);
+        assert_eq!(drain_unsent(&mut publisher), [(2, 6, 1)]);
+        publisher.rewind();
+        assert_eq!(drain_unsent(&mut publisher), [(0, 1, 2), (2, 6, 1)]);
     }
 
     #[test]

@@ -301,7 +301,7 @@ impl PublishForwarder {
 
     /// Sends a closed client's publishes without credit, so that they precede its successor's.
     /// It blocks while another thread is passing them to the local queue.
-    pub(super) fn send_at_once(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
+    fn send_at_once(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let mut state = proxy.state.lock();
         let Some(producer) = state.producers.get_mut(&client) else { return };

@@ -32,7 +32,7 @@ use crate::proposals::Deletions;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Service, Turn,
+    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Removal, Retry, Route, Service, Turn,
     declare_counts, decode_delivery, unpack_received,
 };
 use crate::stats::log_purge;
@@ -134,7 +134,7 @@ impl Requester {
             match route {
                 Route::Here(_) | Route::There(..) if is_held => self.open_requests.hold(number),
                 Route::Here(_) | Route::There(..)
-                    if has_majority && self.await_publishes(queue, number, turn.now) => {}
+                    if has_majority && self.await_publishes(queue, number, turn) => {}
                 Route::There(node, epoch) if self.peers.is_reachable(node) => {
                     let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
@@ -176,21 +176,40 @@ impl Requester {
 
     /// Holds a request back if it would overtake publishes of its connection, and returns whether
     /// it does. Sending those without credit would let each connection add to the replicas' memory.
-    fn await_publishes(&self, queue: QueueId, number: u64, now: Timestamp) -> bool {
+    ///
+    /// The removal of a client that has left cannot wait, because it would then undo the work of
+    /// its successor. A purge drops the publishes, and a delete passes them unless it counts them.
+    fn await_publishes(&self, queue: QueueId, number: u64, turn: &mut Turn<'_>) -> bool {
         let Some((connection, next_publish)) = self.open_requests.earlier_publishes(number) else {
             return false;
         };
         let Some(proxy) = self.proxies.get(queue) else { return false };
         let mut state = proxy.state.lock();
-        if let Leads::There(leader) = self.peers.leader_of(queue)
-            && self.peers.is_reachable(leader)
-        {
-            self.publishes.flush_publishes((leader, queue), &mut state, connection, now);
+        let is_reachable = match self.peers.leader_of(queue) {
+            Leads::There(leader) if self.peers.is_reachable(leader) => {
+                self.publishes.flush_publishes((leader, queue), &mut state, connection, turn.now);
+                true
+            }
+            leader => leader == Leads::Here,
+        };
+        let mut confirms = Vec::new();
+        let mut n_purged = 0;
+        match (self.open_requests.departed_removal(number), state.producers.get_mut(&connection)) {
+            (Some(Removal::Purge), Some(producer)) if is_reachable => {
+                n_purged = producer.purge_unsent_before(next_publish, &mut confirms);
+            }
+            (Some(Removal::Delete(only)), _) if !only.if_empty => return false,
+            _ => {}
         }
         let must_wait = state.has_waiting_before(connection, next_publish);
         if must_wait {
             state.has_waiting_request = true;
             self.open_requests.hold(number);
+        }
+        drop(state);
+        if n_purged > 0 {
+            self.state.record_drop_in(queue, DropCause::Purged, n_purged, turn);
+            self.state.confirm_publishers(confirms, None, turn);
         }
         must_wait
     }
@@ -204,13 +223,11 @@ impl Requester {
         }
     }
 
-    /// Sends the purges and deletes of a client that has left, after its publishes. They cannot
-    /// wait for credit, because they would then undo the work of its successor.
+    /// Sends the purges and deletes of a client that has left, which wait for no credit.
     pub(crate) fn send_removals_of(&self, handle: &ConnectionHandle, now: Timestamp) {
         for (number, queue) in self.open_requests.of_connection(handle.id) {
             if self.open_requests.is_held(number) && self.open_requests.removal(number).is_some() {
                 let mut turn = Turn::new(now);
-                self.publishes.send_at_once(queue, handle.id, &mut turn);
                 self.send_held(queue, vec![number], &mut turn);
                 self.state.finish(&mut turn);
             }

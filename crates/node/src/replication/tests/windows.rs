@@ -239,6 +239,31 @@ fn cut_socket_loses_neither_a_purge_that_lacks_credit_nor_the_publishes_behind_i
 }
 
 #[test]
+fn removal_of_a_client_that_has_left_sends_no_publish_without_credit() {
+    // queue.purge and queue.delete, with no-wait.
+    for (method, arguments) in [((50, 30), b"\0\0\x02q1\x01"), ((50, 40), b"\0\0\x02q1\x04")] {
+        for origin in [0, 1] {
+            let (mut world, [queue, ..]) = cluster();
+            let _logs = exhaust_credit(&mut world, origin, queue);
+            let log_bytes = |world: &World| world.node(0).unwrap().memory().used_for(MemoryUse::Logs);
+            let before = log_bytes(&world);
+            let mut client = large_publisher(&world, origin);
+            client.method(1, method, arguments);
+            client.flush(world.time());
+            client.session.finish_input(world.time(), Waker::noop());
+            for _ in 0..200 {
+                assert!(log_bytes(&world) < before + SHARE_BYTES / 8);
+                world.pump();
+                world.run_for(1);
+            }
+            let cell = world.node(0).unwrap().state().queues().get(queue);
+            let length = cell.map(|cell| cell.queue.lock().n_messages());
+            assert_eq!(length, (method == (50, 30)).then_some(0));
+        }
+    }
+}
+
+#[test]
 fn full_follower_holds_up_the_publishers_of_other_nodes() {
     for origin in [0, 1] {
         let (mut world, [queue, ..]) = cluster();

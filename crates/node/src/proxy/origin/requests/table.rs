@@ -209,6 +209,13 @@ impl RequestTable {
         }
     }
 
+    /// Returns a request if it is the purge or delete of a client that has left.
+    pub(super) fn departed_removal(&self, number: u64) -> Option<Removal> {
+        let inner = self.inner.lock();
+        let request = &inner.open.get(&number)?.request;
+        request.kind.removal().filter(|_| request.handle.presence.has_left())
+    }
+
     /// Records that a request is sent to `node`. Returns its wire message, if it is still open.
     pub(super) fn prepare(&self, number: u64, node: NodeId, peers: &Peers) -> Option<ProxyRequest> {
         let is_v1 = peers.uses_rosters();
