@@ -6,7 +6,7 @@ use leveret_model::command::Outcome;
 use leveret_model::queue::lookup::Lookup;
 use leveret_model::{
     Amendment, BrokerError, ChannelCredit, Command, ConsumerId, ConsumerSpec, Delivery, Flow,
-    HandOver, QueueDeclare, QueueId, QueueMeta, Seq, SeqRange, TopologyCommand,
+    HandOver, QueueDeclare, QueueId, QueueMeta, Seq, SeqRange, TopologyCommand, footprint,
 };
 
 #[cfg(doc)]
@@ -162,6 +162,24 @@ pub enum Call {
     Lock(Box<LockRequest>),
     /// Passes the locks of a consumer that ends to the node, which keeps them until they expire.
     KeepLocks(LockHandOver),
+}
+
+impl Call {
+    /// Estimates the memory of the client's arguments, which a waiting call keeps. Those of a
+    /// consumer have a charge of their own.
+    #[must_use]
+    pub fn argument_bytes(&self) -> usize {
+        let arguments = match self {
+            Self::DeclareQueue(declare) => &declare.arguments,
+            Self::Command(command) => match command.inner() {
+                Command::DeclareExchange(declare) => &declare.arguments,
+                Command::Bind(binding) | Command::Unbind(binding) => &binding.arguments,
+                _ => return 0,
+            },
+            _ => return 0,
+        };
+        footprint::table(arguments) as usize
+    }
 }
 
 /// The answer to a [`Call`].

@@ -239,7 +239,8 @@ impl ConnectionMemory {
             0
         } else if budgets.slots.is_exhausted() {
             room().max(slot::FREE_BYTES)
-        } else if budgets.memory.is_exhausted() || is_congested || held::lacks_room(budgets.memory) {
+        } else if budgets.memory.is_exhausted() || is_congested || held::lacks_room(budgets.memory)
+        {
             room().max(SHORT_READ_BYTES)
         } else {
             usize::MAX

@@ -26,7 +26,7 @@ use leveret_codec::{
     put_method,
 };
 use leveret_frontend::contract::{Broker, Call};
-use leveret_frontend::objects::ObjectCharge;
+use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
 use leveret_frontend::subscriber::{Consumers, SubscriberInfo};
 use leveret_frontend::{ChannelInfo, ChannelStats, Declarer, Publisher, Subscriber};
 use leveret_model::{ChannelKey, ConsumerId, Settlement};
@@ -156,6 +156,13 @@ impl Channel {
     pub(crate) fn buffer_frame<B>(&mut self, frame: &Frame<'_>, context: &mut Context<'_, B>) {
         let cost = self.buffered.push(frame);
         self.count_buffered(cost, context.shared);
+    }
+
+    /// Counts the input that the pending call itself keeps, unless the channel's charge covers it.
+    fn count_pending(&mut self, bytes: usize, shared: &mut Shared) {
+        if bytes > CHANNEL_BYTES {
+            self.count_buffered(bytes, shared);
+        }
     }
 
     /// Counts input that waits for the pending call, until [`Self::take_buffered`] or the close.

@@ -82,11 +82,7 @@ impl Stomp {
     ) -> (&'a mut StompSession, Context<'a, B>, &'a mut Output) {
         let Self { config, terms, session, .. } = self;
         let Turn { shell: ShellState { client, consumers, .. }, broker, out, now } = turn;
-        (
-            session,
-            Context { client, consumers, config, terms, broker, now: *now },
-            out,
-        )
+        (session, Context { client, consumers, config, terms, broker, now: *now }, out)
     }
 
     /// Executes the frame that starts `rest` and removes it, or returns why it cannot.

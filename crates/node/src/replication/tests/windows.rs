@@ -245,7 +245,8 @@ fn removal_of_a_client_that_has_left_sends_no_publish_without_credit() {
         for origin in [0, 1] {
             let (mut world, [queue, ..]) = cluster();
             let _logs = exhaust_credit(&mut world, origin, queue);
-            let log_bytes = |world: &World| world.node(0).unwrap().memory().used_for(MemoryUse::Logs);
+            let log_bytes =
+                |world: &World| world.node(0).unwrap().memory().used_for(MemoryUse::Logs);
             let before = log_bytes(&world);
             let mut client = large_publisher(&world, origin);
             client.method(1, method, arguments);

@@ -44,9 +44,9 @@ impl Operation {
         }
     }
 
-    fn message_bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         match self {
-            Self::Method(_) => 0,
+            Self::Method(payload) => payload.len(),
             Self::Publish { properties, body, .. } => properties.len() + body.len(),
         }
     }
@@ -69,10 +69,10 @@ impl Channel {
             return failed;
         }
         let operation = operation();
-        let message_bytes = operation.message_bytes();
+        let bytes = operation.bytes();
         self.resume(Box::new(Authorizing { operations, operation }), context)?;
-        if self.is_waiting() {
-            self.count_buffered(message_bytes, context.shared);
+        if matches!(self.waiting, Some(PendingCall::Authorize(_))) {
+            self.count_pending(bytes, context.shared);
         }
         Ok(())
     }

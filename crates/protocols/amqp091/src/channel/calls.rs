@@ -20,10 +20,12 @@ impl Channel {
         waiting: PendingCall,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
+        let argument_bytes = call.argument_bytes();
         match context.call(self.key, call) {
             Some(answer) => self.complete_call(waiting, answer, context),
             None => {
                 self.waiting = Some(waiting);
+                self.count_pending(argument_bytes, context.shared);
                 Ok(())
             }
         }
