@@ -346,8 +346,9 @@ impl Router {
         now: Timestamp,
         keep: impl FnOnce() -> Block,
     ) -> RouteDecision {
-        let mut state = cell.state.lock();
-        match state.admit(properties, now, keep) {
+        let decision = cell.change(|state| state.admit(properties, now, keep));
+        self.state.exchanges().fit_histories(0);
+        match decision {
             // In a cluster each node retains its own messages in memory only, so that publishers
             // never wait for another node.
             RouteDecision::Kept if self.peers.membership().is_some() => RouteDecision::Route,
@@ -369,7 +370,11 @@ impl Router {
     /// Traces a publish or a delivery. `local` is the broker's address on the client's connection.
     pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
         let connection = format!("{} -> {local}", tap.peer);
-        let Some(trace) = self.trace_message(tap, &connection) else { return };
+        let Some(mut trace) = self.trace_message(tap, &connection) else { return };
+        if matches!(tap.event, TapEvent::Published(_)) {
+            // The body is not counted yet, and its trace may stay longer than the message.
+            trace.block.wrap_bodies(|body| self.state.memory().track(body));
+        }
         let keys = [trace.routing_key.as_slice()];
         let message = InternalMessage::new(EXCHANGE, &keys, &trace.block, BROKER);
         self.send_diagnostic(tap.vhost, &message, turn);

@@ -7,6 +7,7 @@ mod consumer;
 mod demand;
 mod drop_samples;
 mod exchanges;
+mod histories;
 mod huge_turns;
 mod ids;
 mod journal;

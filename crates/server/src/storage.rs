@@ -421,6 +421,7 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     leveret_management::scale_to_memory(memory_bytes);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
+    node.resources().limit_histories(budget::watermark_or_default(config, memory_total), || 0);
     if let Some(warning) = budget::message_size_warning(config, memory_total) {
         warn!("{warning}");
     }
@@ -446,9 +447,12 @@ pub(crate) async fn paging(
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let snapshot_bytes = consensus.snapshot_memory_bytes(node.resources().snapshot_bytes_max());
         let object_limit = budget::object_limit(&config.borrow(), memory_total, snapshot_bytes);
+        let watermark = budget::watermark_or_default(&config.borrow(), memory_total);
+        let resident = || resources::resident_bytes().unwrap_or(0);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.resources().limit_objects(object_limit, || resources::resident_bytes().unwrap_or(0));
+        node.resources().limit_histories(watermark, resident);
+        node.resources().limit_objects(object_limit, resident);
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());

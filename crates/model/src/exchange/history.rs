@@ -68,7 +68,13 @@ impl History {
         let Some(retained) = RetainedMessage::new(block, now) else { return };
         self.bytes += retained.memory();
         self.messages.push_back(retained);
-        while (self.messages.len() > self.length || self.bytes > HISTORY_BYTES_MAX)
+        self.shrink_to(HISTORY_BYTES_MAX);
+    }
+
+    /// Evicts the oldest messages that exceed the length or `bytes_max`.
+    #[doc(hidden)]
+    pub fn shrink_to(&mut self, bytes_max: usize) {
+        while (self.messages.len() > self.length || self.bytes > bytes_max)
             && let Some(oldest) = self.messages.pop_front()
         {
             self.bytes -= oldest.memory();

@@ -86,11 +86,13 @@ impl QueueRecovery {
             return;
         }
         for (exchange, queue) in self.stored_histories() {
+            let stored_bytes = queue.queue.lock().counts().ready_bytes;
+            self.state.exchanges().fit_histories(stored_bytes as usize);
             self.load_ready(&queue, store, now);
             let messages = queue.queue.lock().log().ready_messages();
-            if let Some(history) = exchange.state.lock().history_mut() {
-                history.restore(&messages, now);
-            }
+            // Paging begins later, and the queues of all histories may exceed the memory.
+            queue.queue.lock().evict_stored(usize::MAX);
+            exchange.change(|state| state.history_mut().map(|it| it.restore(&messages, now)));
         }
     }
 

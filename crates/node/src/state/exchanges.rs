@@ -2,12 +2,16 @@
 //! is taken while a message is routed through it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use foldhash::HashMap;
 use leveret_cluster::wire::dedup::ExchangeName;
 use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, StampedKey};
 use leveret_engine::{Exchange, ExchangeState, Timestamp};
 use parking_lot::{Mutex, RwLock};
+use tracing::warn;
+
+use super::histories::{HistoryRoom, HistoryShare};
 
 /// The state of one exchange.
 pub(crate) struct ExchangeCell {
@@ -18,6 +22,9 @@ pub(crate) struct ExchangeCell {
     pub(crate) stores_keys: bool,
     /// Keys of peers with an earlier stamp may belong to a deleted exchange of the same name.
     first_stamp: Stamp,
+    history: HistoryShare,
+    /// Whether it was logged that the node's limit shortens its history.
+    has_warned: AtomicBool,
 }
 
 impl ExchangeCell {
@@ -31,12 +38,35 @@ impl ExchangeCell {
     pub(crate) fn with_keys<R>(&self, work: impl FnOnce(&mut SeenKeys) -> R) -> Option<R> {
         self.state.lock().seen_mut().map(work)
     }
+
+    /// Runs `work`, which may change the history, and counts its size.
+    pub(crate) fn change<R>(&self, work: impl FnOnce(&mut ExchangeState) -> R) -> R {
+        let mut state = self.state.lock();
+        let result = work(&mut state);
+        if let Some(history) = state.history() {
+            self.history.resize(history.bytes());
+        }
+        result
+    }
+
+    /// Evicts at least the oldest quarter of the history, so that many publishes fit afterwards.
+    fn shorten_history(&self) {
+        self.change(|state| {
+            let Some(history) = state.history_mut() else { unreachable!("it has a history") };
+            history.shrink_to(history.bytes() / 4 * 3);
+        });
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            let (vhost, exchange) = (&*self.name.0, &*self.name.1);
+            warn!(vhost, exchange, "memory is short; evicting messages from a recent history");
+        }
+    }
 }
 
 /// All stateful exchanges. They are added and removed under the topology's write lock.
 #[derive(Default)]
 pub(crate) struct ExchangeTable {
     inner: RwLock<Inner>,
+    histories: HistoryRoom,
 }
 
 #[derive(Default)]
@@ -56,8 +86,15 @@ impl ExchangeTable {
         let stores_keys = state.stores_keys();
         let state = Mutex::new(state);
         let first_stamp = inner.after_deletions;
-        let cell =
-            ExchangeCell { name: name.clone(), state, deduplicates, stores_keys, first_stamp };
+        let cell = ExchangeCell {
+            name: name.clone(),
+            state,
+            deduplicates,
+            stores_keys,
+            first_stamp,
+            history: self.histories.share(),
+            has_warned: AtomicBool::new(false),
+        };
         inner.by_name.insert(name, Arc::new(cell));
     }
 
@@ -69,6 +106,30 @@ impl ExchangeTable {
         let removed = inner.by_name.remove(&key(&exchange.vhost, &exchange.name));
         if removed.is_some_and(|cell| cell.deduplicates) {
             inner.after_deletions = inner.after_deletions.max(Stamp::at(now.plus(1)));
+        }
+    }
+
+    /// Returns the memory of all recent histories, in bytes.
+    pub(crate) fn history_bytes(&self) -> usize {
+        self.histories.total()
+    }
+
+    /// Limits that memory.
+    pub(crate) fn limit_histories(&self, bytes: usize) {
+        self.histories.set_limit(bytes);
+        self.fit_histories(0);
+    }
+
+    /// Shortens the largest histories until they and `further` bytes are within their limit. The
+    /// caller must not hold the lock of an exchange.
+    pub(crate) fn fit_histories(&self, further: usize) {
+        while self.histories.is_exceeded_with(further) {
+            let cells = self.all().into_iter().filter(|cell| cell.history.bytes() > 0);
+            // The name decides a tie, so that the order of the table does not.
+            let largest = cells.max_by_key(|cell| (cell.history.bytes(), cell.name.clone()));
+            // The rest belongs to deleted exchanges.
+            let Some(largest) = largest else { return };
+            largest.shorten_history();
         }
     }
 

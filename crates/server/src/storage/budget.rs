@@ -128,11 +128,18 @@ pub(crate) fn message_size_warning(config: &Config, memory_total: Option<u64>) -
 /// level falls by the excess.
 pub(crate) fn object_limit(config: &Config, memory_total: Option<u64>, snapshot_bytes: u64) -> u64 {
     let total = total_memory(config, memory_total);
-    let default = Resources::default().vm_memory_high_watermark.bytes(total);
-    let watermark = usable_memory(config, memory_total).max(default);
+    let watermark = watermark_or_default(config, memory_total);
     let level = watermark + (total - watermark) / 4;
     let excess = snapshot_bytes.saturating_sub((total - level) / 2);
     level.saturating_sub(excess)
+}
+
+/// Returns the watermark, but at least the default one. An operator who lowers it to stop
+/// publishers must not cause refusals or evictions.
+pub(crate) fn watermark_or_default(config: &Config, memory_total: Option<u64>) -> u64 {
+    let total = total_memory(config, memory_total);
+    let default = Resources::default().vm_memory_high_watermark.bytes(total);
+    usable_memory(config, memory_total).max(default)
 }
 
 /// Returns the memory beyond which the process is killed.

@@ -229,6 +229,11 @@ impl Queue {
         if !self.is_leader() || self.is_delivery_enabled() {
             return 0;
         }
+        self.evict_stored(wanted)
+    }
+
+    /// Frees about `wanted` bytes of blocks that are on disk already, and returns the bytes freed.
+    pub fn evict_stored(&mut self, wanted: usize) -> usize {
         self.delivery.pager(&mut self.log).evict_stored(wanted)
     }
 
