@@ -3,6 +3,8 @@
 //! `LEVERET_ROUNDS` their number.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod held;
+mod histories;
 mod links;
 mod load;
 mod mix;

@@ -51,15 +51,25 @@ enum Processes {
 impl Nodes {
     /// Returns `None` if the tests run against an external broker.
     pub(super) fn start(n_nodes: usize, limit: usize) -> Option<Self> {
+        Self::start_with(n_nodes, limit, &[])
+    }
+
+    /// Like [`Self::start`], with further environment variables.
+    pub(super) fn start_with(
+        n_nodes: usize,
+        limit: usize,
+        further: &[(&'static str, String)],
+    ) -> Option<Self> {
         allow_descriptors();
         let addresses: Vec<_> = (0..n_nodes).map(|_| [(); 3].map(|()| free_address())).collect();
         let processes = if n_nodes == 1 {
             let folder = Folder::new("memory-limit");
-            let broker = folder.broker(options(limit, addresses[0]))?;
+            let add = |options: Options, (key, text): &(_, String)| options.set(*key, text);
+            let broker = folder.broker(further.iter().fold(options(limit, addresses[0]), add))?;
             Processes::Standalone(Box::new(broker), folder)
         } else {
             let start = |(number, own): (u32, &[SocketAddr; 3])| {
-                Node::with(number, SECRET, &settings(limit, *own))
+                Node::with(number, SECRET, &[&settings(limit, *own), further].concat())
             };
             let nodes: Option<Vec<_>> = (1..).zip(&addresses).map(start).collect();
             Processes::Cluster(form_cluster(nodes?))
@@ -148,6 +158,13 @@ impl Nodes {
     /// Returns the peak of each broker so far, in bytes.
     pub(super) fn peaks(&self) -> Vec<usize> {
         self.peaks.iter().map(|peak| peak.load(Ordering::Relaxed)).collect()
+    }
+
+    /// Checks that the budget alone has held the load.
+    pub(super) fn check_no_alarm(&self) {
+        for broker in self.brokers() {
+            assert!(!broker.log().contains("memory alarm on"), "{}", broker.log());
+        }
     }
 
     pub(super) fn check_peaks(&self) {
