@@ -250,7 +250,8 @@ pub struct MemoryBudgetStats {
     pub limit_bytes: u64,
     /// The largest message that the node's memory allows.
     pub largest_message_bytes: u64,
-    /// Large messages that are being received, at their announced size.
+    /// Large messages that are being received, at their announced size, and input that waits for
+    /// a request or an authentication backend.
     pub uploads_bytes: u64,
     /// Complete large messages in memory.
     pub messages_bytes: u64,
