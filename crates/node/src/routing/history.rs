@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{BindingSpec, BrokerError, Destination, PublishBatch, QueueId, Topology};
-use smallvec::SmallVec;
+use leveret_engine::{BindingSpec, BrokerError, Destination, QueueId, Topology};
 
 use super::grants::{admit_copy, size_of_copy};
 use super::{BROKER, InternalMessage, Router};
@@ -73,11 +72,8 @@ impl Router {
         match &replay.to {
             ReplayTo::Queue(id) => {
                 let Some(cell) = self.state.queues().get(*id) else { return };
-                for message in &replay.messages {
-                    let block = message.to_replay_block(now);
-                    let incoming = PublishBatch { block, confirms: SmallVec::new() };
-                    self.origin.publish(&cell, None, incoming, Attempt::Final, turn);
-                }
+                let blocks = replay.messages.iter().map(|message| message.to_replay_block(now));
+                self.publish_each(&cell, blocks, None, Attempt::Final, turn);
             }
             ReplayTo::Exchange(name) => {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
