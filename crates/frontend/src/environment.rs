@@ -95,6 +95,11 @@ impl AppliedLevel {
         self.get() >= 3
     }
 
+    /// Returns whether queues can be claimed against late removals.
+    pub fn supports_queue_claims(&self) -> bool {
+        self.get() >= 4
+    }
+
     /// Returns the newest format that queues may be given.
     #[inline]
     pub fn queue_format(&self) -> QueueFormat {

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicU64;
 use leveret_engine::{Effects, Queue};
 use leveret_model::QueueFormat;
 use leveret_model::auth::{HashAlgorithm, PasswordHash};
-use leveret_model::command::{Change, Outcome, PermissionSpec};
+use leveret_model::command::{Change, ClaimNumber, Outcome, PermissionSpec, Unclaimed};
 use leveret_model::exchange::RetainedMessage;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_model::record::sections::SectionsBuf;
@@ -24,7 +24,8 @@ use leveret_model::{
     BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm, ConfirmOutcome,
     ConnectionId, ConnectionLimit, ConsumerId, ConsumerNotice, DeadLetter, Delivery, Destination,
     Exchange, ExchangeState, HandOver, PublishBatch, QueueId, ResourceName, Routable,
-    RouteDecision, Routed, SeqRange, Settle, Settlement, Timestamp, Topology, TopologyConfig,
+    RouteDecision, Routed, SeqRange, Settle, Settlement, Timestamp, Topology, TopologyCommand,
+    TopologyConfig,
 };
 
 use self::locks::LockCall;
@@ -172,7 +173,7 @@ impl FakeNode {
 
     /// Applies a valid command to the topology alone; its queues do not follow.
     #[doc(hidden)]
-    pub fn change_topology(&mut self, command: &leveret_model::TopologyCommand) {
+    pub fn change_topology(&mut self, command: &TopologyCommand) {
         let applied = self.topology.apply_command(command);
         assert!(applied.is_ok(), "{applied:?}");
     }
@@ -533,6 +534,7 @@ impl FakeNode {
         queue: &leveret_model::QueueMeta,
         if_unused: bool,
         if_empty: bool,
+        unclaimed_since: Option<ClaimNumber>,
     ) -> Result<u64, BrokerError> {
         let counts = self.counts(queue.id).unwrap_or_default();
         let resource = || ResourceName::queue(&queue.vhost, queue.name.clone());
@@ -543,8 +545,18 @@ impl FakeNode {
             return Err(BrokerError::InUse(resource()));
         }
         let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
-        self.apply(&Command::DeleteQueue { vhost, name, id: Some(queue.id) })?;
+        let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
+        match unclaimed_since {
+            Some(since) => self.apply_command(&Unclaimed { queue: queue.id, since }.guard(command)),
+            None => self.apply(&command),
+        }?;
         Ok(counts.ready)
+    }
+
+    fn apply_command(&mut self, command: &TopologyCommand) -> Result<Outcome, BrokerError> {
+        let applied = self.topology.apply_command(command)?;
+        applied.changes.into_iter().for_each(|change| self.apply_change(change));
+        Ok(applied.outcome)
     }
 
     /// Serves the calls that never wait at once, and answers or defers the others.
@@ -615,19 +627,16 @@ impl FakeNode {
                 Answer::Noted
             }
             Call::Command(command) => Answer::Applied(self.apply(&command)),
-            Call::Propose(command) => {
-                let applied = self.topology.apply_command(&command);
-                Answer::Applied(applied.map(|applied| {
-                    applied.changes.into_iter().for_each(|change| self.apply_change(change));
-                    applied.outcome
-                }))
-            }
+            Call::Propose(command) => Answer::Applied(self.apply_command(&command)),
             Call::DeclareQueue(declare) => {
                 let applied = self.apply(&Command::DeclareQueue(declare));
                 Answer::Declared(applied.and_then(|outcome| self.declared(outcome)))
             }
             Call::DeleteQueue { queue, if_unused, if_empty } => {
-                Answer::Deleted(self.delete(&queue, if_unused, if_empty))
+                Answer::Deleted(self.delete(&queue, if_unused, if_empty, None))
+            }
+            Call::DeleteUnclaimed { queue, since } => {
+                Answer::Deleted(self.delete(&queue, true, false, Some(since)))
             }
             Call::Consume { queue, spec } => Answer::Consuming(
                 self.with_queue(queue, |queue, fx| queue.consume(spec, now, fx)).unwrap_or(Ok(())),

@@ -1,6 +1,7 @@
 //! Commands, the only way to change the topology, and their results. Commands are serializable
 //! because they are sent to other nodes and stored in the Raft log and in snapshots.
 
+mod claims;
 mod open;
 mod outcome;
 
@@ -17,6 +18,8 @@ use std::sync::Arc;
 pub use crate::auth::spec::{PermissionSpec, TopicPermissionSpec};
 pub use crate::exchange::binding::{BindingSpec, Destination};
 pub use crate::policy::spec::{ApplyTo, PolicySpec};
+#[doc(hidden)]
+pub use claims::{ClaimNumber, QueueClaim, Unclaimed};
 #[doc(hidden)]
 pub use open::{ArgumentsSpec, Creation, LinkSpec, Pause, PauseSpec, QueueChange, TopologyCommand};
 pub use outcome::{Applied, Change, Outcome};

@@ -13,6 +13,7 @@ mod access;
 mod binding_watch;
 mod bindings;
 mod bounds;
+mod claims;
 mod clone;
 mod consensus;
 mod creations;

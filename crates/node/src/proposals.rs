@@ -67,6 +67,12 @@ impl MetadataProposer {
             let text = format!("{feature} needs feature level 3");
             return Some(Err(BrokerError::Validation(text.into())));
         }
+        if level < FeatureLevel::V4
+            && let Some(feature) = command.level_4_feature()
+        {
+            let text = format!("{feature} needs feature level 4");
+            return Some(Err(BrokerError::Validation(text.into())));
+        }
         if let Err(error) = command.parts().try_for_each(|part| self.rehearse(&part)) {
             return Some(Err(error));
         }

@@ -42,6 +42,13 @@ impl StoredChange {
             let text = format!("{feature} needs feature level 3");
             return Err(BrokerError::Validation(text.into()));
         }
+        if let LogCommand::Topology(command) = &command
+            && level < FeatureLevel::V4
+            && let Some(feature) = command.level_4_feature()
+        {
+            let text = format!("{feature} needs feature level 4");
+            return Err(BrokerError::Validation(text.into()));
+        }
         if !has_older_forms(level) && !matches!(command, LogCommand::Cluster(_)) {
             return Ok(Self::Current(command));
         }
@@ -57,6 +64,11 @@ impl StoredChange {
             Self::Cluster(ClusterCommand::RaiseFeatureLevel { level, .. }) => Some(*level),
             _ => None,
         }
+    }
+
+    /// See [`TopologyCommand::is_visible`].
+    pub(crate) fn is_visible(&self) -> bool {
+        !matches!(self, Self::Current(LogCommand::Topology(command)) if !command.is_visible())
     }
 
     /// Returns the command to apply.

@@ -4,8 +4,8 @@ mod frames;
 
 use leveret_model::auth::Dialect;
 use leveret_model::command::{
-    ArgumentsSpec, Creation, LinkSpec, Pause, PauseSpec, PermissionSpec, QueueChange, UserSpec,
-    VhostSpec,
+    ArgumentsSpec, ClaimNumber, Creation, LinkSpec, Pause, PauseSpec, PermissionSpec, QueueChange,
+    QueueClaim, Unclaimed, UserSpec, VhostSpec,
 };
 use leveret_model::link::{
     Countdown, Landmark, LinkProgress, ProgressKey, ProgressSpec, StreamPosition, Tap,
@@ -59,10 +59,22 @@ pub(crate) fn topology_commands(level: FeatureLevel) -> Vec<TopologyCommand> {
         T::SetPause(_) => [None, paused()].map(set_pause),
         T::SetArguments(_) => new_arguments().into_iter().map(T::from),
         T::ChangeQueue(_) => queue_changes().map(T::from),
-        T::Create(_) => creations().map(T::from),
+        T::Create(_) => creations().map(T::from);
+        unreleased:
+        T::ClaimQueue(_) => [claim()],
+        T::IfUnclaimed { .. } => [unclaimed_deletion()],
     ];
     all.retain(|command| StoredChange::new(LogCommand::Topology(command.clone()), level).is_ok());
     all
+}
+
+fn claim() -> TopologyCommand {
+    QueueClaim { vhost: VHOST.into(), name: "q".into(), number: None }.into()
+}
+
+fn unclaimed_deletion() -> TopologyCommand {
+    let deletion = Command::DeleteQueue { vhost: VHOST.into(), name: "q".into(), id: None };
+    Unclaimed { queue: QueueId(1), since: ClaimNumber(2) }.guard(deletion)
 }
 
 pub(crate) fn exchange(name: &str, kind: &str, arguments: Table) -> Command {

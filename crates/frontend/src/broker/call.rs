@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_model::command::Outcome;
+use leveret_model::command::{ClaimNumber, Outcome};
 use leveret_model::queue::lookup::Lookup;
 use leveret_model::{
     Amendment, BrokerError, ChannelCredit, Command, ConsumerId, ConsumerSpec, Delivery, Flow,
@@ -154,7 +154,7 @@ pub enum Call {
         /// The lookup.
         lookup: Lookup,
     },
-    /// A change of the durable topology that is no [`Command`], such as that of a queue in place.
+    /// A change of the topology that is no plain [`Command`], such as that of a queue in place.
     /// Answered by [`Answer::Applied`].
     Propose(Box<TopologyCommand>),
     /// Renews or settles a lock of any connection. The result is one [`Event::Found`] with the
@@ -162,6 +162,14 @@ pub enum Call {
     Lock(Box<LockRequest>),
     /// Passes the locks of a consumer that ends to the node, which keeps them until they expire.
     KeepLocks(LockHandOver),
+    /// Deletes a durable queue, unless it has consumers or a claim from `since` on. It needs
+    /// feature level 4. Answered by [`Answer::Deleted`].
+    DeleteUnclaimed {
+        /// The queue.
+        queue: Arc<QueueMeta>,
+        /// The first claim that refuses the deletion.
+        since: ClaimNumber,
+    },
 }
 
 impl Call {

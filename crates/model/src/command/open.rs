@@ -1,7 +1,7 @@
 //! [`TopologyCommand`]: the open set of commands. New commands are added here, because
 //! [`Command`] is a released enum that cannot grow.
 
-use super::Command;
+use super::{Command, QueueClaim, Unclaimed};
 use crate::auth::{Dialect, Dialects};
 use crate::behaviour::Status;
 use crate::error::ResourceKind;
@@ -51,6 +51,16 @@ pub enum TopologyCommand {
     ChangeQueue(Box<QueueChange>),
     /// Creates several durable objects, all or none, from feature level 3 on.
     Create(Box<Creation>),
+    /// Claims a queue, from feature level 4 on.
+    ClaimQueue(Box<QueueClaim>),
+    /// Deletes a queue or removes one of its bindings, from feature level 4 on. It fails with
+    /// `InUse` after a later claim, and with `NotFound` if the binding leads to another queue.
+    IfUnclaimed {
+        /// The condition.
+        condition: Unclaimed,
+        /// The deletion, which has the queue's id, or the unbind.
+        command: Command,
+    },
 }
 
 /// Durable objects that are created together. The outcome is `Put`, whose `created` is false if a
@@ -258,6 +268,7 @@ impl TopologyCommand {
             Self::WithDialects { command, dialects } => {
                 Self::WithDialects { command: command.by(user), dialects }
             }
+            Self::IfUnclaimed { condition, command } => condition.guard(command.by(user)),
             other => Self::By { user: Arc::clone(user), command: Box::new(other) },
         }
     }
@@ -344,19 +355,39 @@ impl TopologyCommand {
         }
     }
 
+    /// Names what the command does that needs feature level 4, if anything.
+    #[must_use]
+    pub fn level_4_feature(&self) -> Option<&'static str> {
+        match self {
+            Self::By { command, .. } => command.level_4_feature(),
+            Self::ClaimQueue(_) | Self::IfUnclaimed { .. } => Some("a claim to a queue"),
+            _ => None,
+        }
+    }
+
+    /// Returns whether its result must wait until every serving node has applied it. A claim
+    /// changes nothing that the clients of other nodes could miss.
+    #[must_use]
+    pub fn is_visible(&self) -> bool {
+        !matches!(self, Self::ClaimQueue(_))
+    }
+
     /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands are
     /// announced to peers as transient topology.
     #[must_use]
     pub fn basic(&self) -> Option<&Command> {
         match self {
-            Self::Basic(command) | Self::WithDialects { command, .. } => Some(command),
+            Self::Basic(command)
+            | Self::WithDialects { command, .. }
+            | Self::IfUnclaimed { command, .. } => Some(command),
             Self::By { command, .. } => command.basic(),
             Self::PutLink(_)
             | Self::SetLinkProgress(_)
             | Self::SetPause(_)
             | Self::SetArguments(_)
             | Self::ChangeQueue(_)
-            | Self::Create(_) => None,
+            | Self::Create(_)
+            | Self::ClaimQueue(_) => None,
         }
     }
 }

@@ -73,14 +73,17 @@ impl TopologyCommand {
     /// Returns the basic command that has the same events, if there are any.
     fn for_events(&self) -> Option<Cow<'_, Command>> {
         Some(match self {
-            Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
+            Self::Basic(command)
+            | Self::WithDialects { command, .. }
+            | Self::IfUnclaimed { command, .. } => Cow::Borrowed(command),
             Self::By { user, command } => Cow::Owned(command.for_events()?.into_owned().by(user)),
             Self::PutLink(spec) => Cow::Owned(spec.unowned()),
             Self::SetLinkProgress(_)
             | Self::SetPause(_)
             | Self::SetArguments(_)
             | Self::ChangeQueue(_)
-            | Self::Create(_) => return None,
+            | Self::Create(_)
+            | Self::ClaimQueue(_) => return None,
         })
     }
 }

@@ -89,6 +89,10 @@ impl TopologyCommand {
                 let text = "creating several objects at once needs feature level 3";
                 return Err(BrokerError::Validation(text.into()));
             }
+            Self::ClaimQueue(_) | Self::IfUnclaimed { .. } => {
+                let text = "a claim to a queue needs feature level 4";
+                return Err(BrokerError::Validation(text.into()));
+            }
             Self::SetLinkProgress(_) => {
                 let text = "the progress of a link needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));

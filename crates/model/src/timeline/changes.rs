@@ -20,7 +20,9 @@ impl TopologyCommand {
     pub fn note(&self, applied: &Applied, topology: &Topology, at: Timestamp) -> Option<Note> {
         let change = AppliedChange { applied, topology, at };
         let note = match self {
-            Self::Basic(command) | Self::WithDialects { command, .. } => change.describe(command),
+            Self::Basic(command)
+            | Self::WithDialects { command, .. }
+            | Self::IfUnclaimed { command, .. } => change.describe(command),
             Self::By { command, .. } => command.note(applied, topology, at),
             Self::PutLink(spec) => change.describe(&spec.unowned()),
             Self::SetPause(spec) => (!applied.changes.is_empty()).then(|| {
@@ -35,7 +37,7 @@ impl TopologyCommand {
                 let note = change.note("queue.updated", Management, spec.summary());
                 note.about(Some(&spec.vhost), &spec.name)
             }),
-            Self::SetLinkProgress(_) | Self::Create(_) => None,
+            Self::SetLinkProgress(_) | Self::Create(_) | Self::ClaimQueue(_) => None,
         };
         Some(note?.by(self.actor()))
     }

@@ -151,6 +151,11 @@ impl Topology {
             TopologyCommand::SetArguments(spec) => self.admit_arguments(spec).map(|()| None),
             TopologyCommand::ChangeQueue(change) => self.admit_queue_change(change).map(|()| None),
             TopologyCommand::Create(creation) => self.admit_creation(creation),
+            TopologyCommand::ClaimQueue(_) => Ok(None),
+            TopologyCommand::IfUnclaimed { condition, command } => {
+                self.check_unclaimed(*condition, command)?;
+                self.submit_basic(command, Dialect::ALL_ASCII)
+            }
         }
     }
 
@@ -233,6 +238,11 @@ impl Topology {
             TopologyCommand::SetArguments(spec) => self.set_arguments(spec, &mut changes)?,
             TopologyCommand::ChangeQueue(change) => self.change_queue(change, &mut changes)?,
             TopologyCommand::Create(creation) => return self.create(creation),
+            TopologyCommand::ClaimQueue(claim) => self.claim_queue(claim),
+            TopologyCommand::IfUnclaimed { condition, command } => {
+                self.check_unclaimed(*condition, command)?;
+                return self.execute_basic(command, Dialect::ALL_ASCII);
+            }
         };
         self.note_changes(None, &changes);
         Ok(Applied { outcome, changes: changes.0 })

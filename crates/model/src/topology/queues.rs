@@ -124,6 +124,7 @@ impl Vhost {
         self.closed_queues.remove(&slot);
         self.mirrored.remove(&meta.id);
         self.pauses.remove(&meta.id);
+        self.claims.remove(&meta.id);
         self.object_bytes -= self.histories.remove(&meta.id).map_or(0, |history| history.bytes());
         n
     }

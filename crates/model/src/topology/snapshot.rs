@@ -34,6 +34,7 @@ impl Topology {
         out.extend(self.snapshot_link_progress());
         out.extend(self.snapshot_pauses());
         out.extend(self.snapshot_histories());
+        out.extend(self.snapshot_claims());
         out.push(Command::SetNextQueue(QueueId(self.ids.durable)));
     }
 

@@ -8,7 +8,7 @@ use super::bindings::Bindings;
 use super::parameters::LinkParameter;
 use super::pauses::StoredPause;
 use crate::auth::{Permissions, TopicPermissions};
-use crate::command::Command;
+use crate::command::{ClaimNumber, Command};
 use crate::exchange::rules::{RuleInput, RuleReader};
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, Index, RouteDecision, delay, history};
@@ -44,6 +44,8 @@ pub struct Vhost {
     pub(super) mirrored: BTreeSet<QueueId>,
     /// The queues whose deliveries are paused.
     pub(super) pauses: BTreeMap<QueueId, StoredPause>,
+    /// The latest claim to each queue that has had one since its creation.
+    pub(super) claims: BTreeMap<QueueId, ClaimNumber>,
     /// The queues that were changed in place.
     pub(super) histories: BTreeMap<QueueId, QueueHistory>,
     /// The most recently computed queue settings. Most queues have equal settings and share this
@@ -127,6 +129,7 @@ impl Vhost {
             closed_queues: BTreeSet::new(),
             mirrored: BTreeSet::new(),
             pauses: BTreeMap::new(),
+            claims: BTreeMap::new(),
             histories: BTreeMap::new(),
             last_settings: Arc::default(),
             bindings: Bindings::default(),

@@ -7,10 +7,10 @@
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::{Interest, ProposalResult};
-use leveret_engine::command::Outcome;
+use leveret_engine::command::{ClaimNumber, Outcome, Unclaimed};
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
+    BrokerError, ChannelKey, Command, QueueDeclare, QueueId, QueueKind, QueueMeta, Timestamp,
     TopologyCommand,
 };
 use leveret_frontend::contract::Event;
@@ -24,6 +24,30 @@ use crate::state::{
     ConnectionHandle, NodeState, Peers, QueueCell, RequestFence, Retry, Turn, declare_counts,
 };
 use crate::stats::log_removal;
+
+/// A client's request to delete a queue.
+pub(super) struct QueueDelete {
+    pub(super) queue: Arc<QueueMeta>,
+    pub(super) only: DeleteConditions,
+    /// The first claim that refuses it, if any does.
+    pub(super) unclaimed_since: Option<ClaimNumber>,
+}
+
+impl QueueDelete {
+    /// Returns the conditions on which the queue's leader decides the deletion. It cannot decide
+    /// one that a claim may still refuse, because the queue would take no messages meanwhile.
+    pub(super) fn leader_conditions(&self) -> DeleteConditions {
+        if self.unclaimed_since.is_some() { DeleteConditions::default() } else { self.only }
+    }
+
+    fn command(&self) -> TopologyCommand {
+        let command = delete_command(&self.queue);
+        match self.unclaimed_since {
+            Some(since) => Unclaimed { queue: self.queue.id, since }.guard(command),
+            None => command.into(),
+        }
+    }
+}
 
 /// Proposes the topology changes of clients, and answers them at once or when they are applied.
 pub(crate) struct ClientCommands {
@@ -62,13 +86,13 @@ impl ClientCommands {
         })
     }
 
-    /// Proposes `command` for a client. `reply` converts the result to the response, now or later;
-    /// it returns `None` if it has arranged for another response.
+    /// Proposes a basic command for a client. `reply` converts the result to the response, now or
+    /// later; it returns `None` if it has arranged for another response.
     pub(super) fn propose_for_client(
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
-        command: Command,
+        command: TopologyCommand,
         now: Timestamp,
         reply: impl Fn(&Self, ProposalResult, Timestamp) -> Option<Answer>
         + Clone
@@ -76,26 +100,32 @@ impl ClientCommands {
         + Sync
         + 'static,
     ) -> Option<Answer> {
-        let fence = RequestFence::of_command(&command, handle, &self.state);
+        let command = match handle.actor() {
+            Some(user) => command.by(&user),
+            None => command,
+        };
+        let Some(basic) = command.basic() else { unreachable!("it belongs to `propose_durable`") };
+        let fence = RequestFence::of_command(basic, handle, &self.state);
         if let Some(fence) = &fence
             && let Err(error) = fence.check(&self.state, now)
         {
             return reply(self, Err(error), now);
         }
         let interest = fence.map(|fence| interest_within(fence, &self.state));
-        let removal = command.is_removal().then(|| Arc::new((Arc::clone(handle), command.clone())));
+        let removal = basic
+            .inner()
+            .is_removal()
+            .then(|| Arc::new((Arc::clone(handle), basic.inner().clone())));
         let reply = move |this: &Self, proposed: ProposalResult, now: Timestamp| {
             if let (Some((handle, command)), Ok(outcome)) = (removal.as_deref(), &proposed) {
                 log_removal(handle, command, outcome);
             }
             reply(this, proposed, now)
         };
-        let command = match handle.actor() {
-            Some(user) => command.by(&user),
-            None => command,
-        };
-        if let Some(queue) = self.applier.transient().remote_transient_queue(&command) {
-            let command = Box::new(command);
+        if let Some(queue) = self.applier.transient().remote_transient_queue(basic)
+            && !is_meant_for_another(&command, queue)
+        {
+            let command = Box::new(basic.clone());
             let me = self.me.clone();
             let reply = Arc::new(move |proposed, now| reply(&*me.upgrade()?, proposed, now));
             let kind = RequestKind::Apply { channel, command, reply };
@@ -106,7 +136,7 @@ impl ClientCommands {
         }
         let reply_later = reply.clone();
         // A transient exchange's declare is applied later if it has to wait for a deletion.
-        let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
+        let is_transient = matches!(basic.inner(), Command::DeclareExchange(it) if !it.durable);
         let last_sent = self.acks.last_sent();
         let client = handle;
         let me = self.me.clone();
@@ -122,7 +152,7 @@ impl ClientCommands {
                 handle.mailbox.post(Event::Answer { channel, answer });
             }
         });
-        let proposed = self.proposer.propose_while(command.into(), interest, now, later)?;
+        let proposed = self.proposer.propose_while(command, interest, now, later)?;
         let answer = reply(self, proposed, now)?;
         self.acks.answer_once_acked(last_sent, (client, channel), answer)
     }
@@ -149,24 +179,25 @@ impl ClientCommands {
         self.proposer.propose(command, now, later).map(Answer::Applied)
     }
 
-    /// Deletes a queue for a client, unless `counts` violates `if_unused` or `if_empty`.
+    /// Deletes a queue for a client, unless `counts` violates its conditions.
     pub(super) fn delete_with_counts(
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
-        meta: &QueueMeta,
-        (if_unused, if_empty): (bool, bool),
+        delete: &QueueDelete,
         counts: Counts,
         now: Timestamp,
     ) -> Option<Answer> {
-        if let Err(error) = check_delete(counts, DeleteConditions { if_unused, if_empty }) {
+        let meta = &delete.queue;
+        if let Err(error) = check_delete(counts, delete.only) {
             return Some(Answer::Deleted(Err(error(meta.resource()))));
         }
         // rabbitmq: deleting a stream reports 0 messages
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
-        let command = delete_command(meta);
+        let command = delete.command();
         let id = meta.id;
-        let is_marked = (if_unused || if_empty) && self.peers.leads(id);
+        let is_marked =
+            delete.leader_conditions() != DeleteConditions::default() && self.peers.leads(id);
         self.propose_for_client(handle, channel, command, now, move |this, proposed, now| {
             if is_marked && proposed.is_err() {
                 this.coordinator.abort_deletion(id, now);
@@ -237,29 +268,28 @@ impl ClientCommands {
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
-        meta: &Arc<QueueMeta>,
-        (if_unused, if_empty): (bool, bool),
+        delete: QueueDelete,
         now: Timestamp,
     ) {
         let me = self.me.clone();
         let client = Arc::clone(handle);
-        let queue = Arc::clone(meta);
+        let queue = Arc::clone(&delete.queue);
+        let id = queue.id;
+        let DeleteConditions { if_unused, if_empty } = delete.leader_conditions();
         let then = Box::new(move |counts, now| {
-            me.upgrade()?.delete_with_counts(
-                &client,
-                channel,
-                &queue,
-                (if_unused, if_empty),
-                counts,
-                now,
-            )
+            me.upgrade()?.delete_with_counts(&client, channel, &delete, counts, now)
         });
-        let kind =
-            RequestKind::Delete { channel, queue: Arc::clone(meta), if_unused, if_empty, then };
+        let kind = RequestKind::Delete { channel, queue, if_unused, if_empty, then };
         self.origin
             .requests()
-            .send(PendingRequest { queue: meta.id, handle: Arc::clone(handle), kind }, now);
+            .send(PendingRequest { queue: id, handle: Arc::clone(handle), kind }, now);
     }
+}
+
+/// Returns whether a command is for a queue whose name `queue` has taken since. It then stays on
+/// this node, whose topology refuses it.
+fn is_meant_for_another(command: &TopologyCommand, queue: QueueId) -> bool {
+    matches!(command, TopologyCommand::IfUnclaimed { condition, .. } if condition.queue != queue)
 }
 
 /// Returns an interest that lasts while the fence admits its request.

@@ -147,6 +147,8 @@ fn subject(command: &TopologyCommand) -> String {
         TopologyCommand::SetArguments(spec) => format!("{spec:?}"),
         TopologyCommand::ChangeQueue(change) => format!("history {:?}", change.id),
         TopologyCommand::Create(creation) => format!("{creation:?}"),
+        TopologyCommand::ClaimQueue(claim) => format!("claim {:?} {:?}", claim.vhost, claim.name),
+        TopologyCommand::IfUnclaimed { command, .. } => basic_subject(command),
     }
 }
 
@@ -188,6 +190,8 @@ fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
         }
         // A snapshot has the arguments in the declare, and a history ends only with its queue.
         TopologyCommand::SetArguments(_) | TopologyCommand::ChangeQueue(_) => None,
+        // A claim ends only with its queue, and a snapshot removes nothing.
+        TopologyCommand::ClaimQueue(_) | TopologyCommand::IfUnclaimed { .. } => None,
         // A snapshot has its parts.
         TopologyCommand::Create(_) => None,
         TopologyCommand::SetLinkProgress(spec) => {

@@ -1,6 +1,7 @@
 //! Tests of the routing tables of simulated nodes, and their shared helpers.
 
 mod backing_queues;
+mod claims;
 mod convergence;
 mod deletions;
 mod expiry;

@@ -159,6 +159,8 @@ impl SimConsensus {
         let result = machine.apply_command(&committed.entry, committed.from, committed.at);
         machine.entry_applied(index as u64, committed.at);
         let waiting = self.waiting.lock().remove(&index);
+        let holds =
+            holds && matches!(&committed.entry, LogCommand::Topology(it) if it.is_visible());
         match (result, waiting) {
             (ApplyResult::Topology(applied), waiting) => {
                 if committed.from == self.node {

@@ -360,6 +360,9 @@ impl Proposals {
                     results.into_iter().zip(open.drain(..n))
                 {
                     match waiter {
+                        Waiter::Topology(done) if !entry.change.is_visible() => {
+                            done(result.into_topology().outcome);
+                        }
                         Waiter::Topology(done) => {
                             completed.push((result.into_topology(), entry.at, done));
                         }

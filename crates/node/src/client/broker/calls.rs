@@ -11,14 +11,14 @@ use leveret_engine::view::DeleteConditions;
 use leveret_engine::view::changes::FormerClient;
 use leveret_engine::{
     BrokerError, ChannelCredit, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery, Effects,
-    Flow, HandOver, Queue, QueueDeclare, QueueId, QueueMeta,
+    Flow, HandOver, Queue, QueueDeclare, QueueId, TopologyCommand,
 };
 use leveret_frontend::contract::{Call, Event};
 use leveret_frontend::{Answer, Counts};
 
 use super::NodeBroker;
 use crate::client::ClientServices;
-use crate::client::commands::ClientCommands;
+use crate::client::commands::{ClientCommands, QueueDelete};
 use crate::proxy::{PendingRequest, RequestKind, overwrites};
 use crate::state::{QueueCell, Ready, Removal, RequestFence, Retry, Source, declare_counts};
 use crate::stats::log_purge;
@@ -34,17 +34,23 @@ impl NodeBroker<'_, '_> {
             Call::OpenChannel { user } => {
                 return Some(Answer::Opened(self.open_channel(channel, &user)));
             }
-            Call::Command(command) => return self.propose(channel, command),
+            Call::Command(command) => return self.propose(channel, command.into()),
+            Call::Propose(command) if command.basic().is_some() => {
+                return self.propose(channel, *command);
+            }
             Call::Propose(command) => {
                 let commands = &self.services.commands;
                 return commands.propose_durable(self.handle, channel, *command, self.turn.now);
             }
             Call::DeclareQueue(declare) => return self.declare_in_order(channel, declare),
             Call::DeleteQueue { queue, if_unused, if_empty } => {
-                if let Err(error) = self.check_removal() {
-                    return Some(Answer::Deleted(Err(error)));
-                }
-                return self.delete(channel, &queue, if_unused, if_empty);
+                let only = DeleteConditions { if_unused, if_empty };
+                return self.delete(channel, QueueDelete { queue, only, unclaimed_since: None });
+            }
+            Call::DeleteUnclaimed { queue, since } => {
+                let only = DeleteConditions { if_unused: true, if_empty: false };
+                let unclaimed_since = Some(since);
+                return self.delete(channel, QueueDelete { queue, only, unclaimed_since });
             }
             Call::Consume { queue, spec } => return self.consume_anywhere(queue, spec),
             Call::Cancel { queue, consumer, hand_over } => {
@@ -219,7 +225,7 @@ impl NodeBroker<'_, '_> {
     }
 
     /// Proposes `command` and responds with its outcome, now or later.
-    fn propose(&mut self, channel: ChannelKey, command: Command) -> Option<Answer> {
+    fn propose(&mut self, channel: ChannelKey, command: TopologyCommand) -> Option<Answer> {
         let reply = |_: &ClientCommands, proposed, _| Some(Answer::Applied(proposed));
         self.services.commands.propose_for_client(
             self.handle,
@@ -250,7 +256,7 @@ impl NodeBroker<'_, '_> {
     /// Declares a queue. The counts of an existing queue come from its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
         self.note_former_arguments(&declare);
-        let command = Command::DeclareQueue(declare.clone());
+        let command = Command::DeclareQueue(declare.clone()).into();
         let handle = Arc::clone(self.handle);
         let declare = Arc::new(declare);
         let now = self.turn.now;
@@ -297,43 +303,28 @@ impl NodeBroker<'_, '_> {
         self.services.stats.former_clients().note(queue, client);
     }
 
-    fn delete(
-        &mut self,
-        channel: ChannelKey,
-        meta: &Arc<QueueMeta>,
-        if_unused: bool,
-        if_empty: bool,
-    ) -> Option<Answer> {
-        let only = DeleteConditions { if_unused, if_empty };
-        let counts = if self.can_remove_now(meta.id, Removal::Delete(only)) {
-            self.services.deletions.decide_delete_if(meta, only)
+    fn delete(&mut self, channel: ChannelKey, delete: QueueDelete) -> Option<Answer> {
+        if let Err(error) = self.check_removal() {
+            return Some(Answer::Deleted(Err(error)));
+        }
+        let ClientServices { commands, deletions, origin, .. } = self.services;
+        let (queue, now) = (delete.queue.id, self.turn.now);
+        let counts = if self.can_remove_now(queue, Removal::Delete(delete.only)) {
+            deletions.decide_delete_if(&delete.queue, delete.leader_conditions())
         } else {
-            match self.services.origin.requests().no_leader_error(meta.id) {
-                Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
+            match origin.requests().no_leader_error(queue) {
+                Some(error) if delete.only != DeleteConditions::default() => {
+                    return Some(Answer::Deleted(Err(error)));
+                }
                 // rabbitmq: a queue can be deleted while its node is down
                 Some(_) => Counts::default(),
                 None => {
-                    let conditions = (if_unused, if_empty);
-                    let now = self.turn.now;
-                    self.services.commands.delete_remote(
-                        self.handle,
-                        channel,
-                        meta,
-                        conditions,
-                        now,
-                    );
+                    commands.delete_remote(self.handle, channel, delete, now);
                     return None;
                 }
             }
         };
-        self.services.commands.delete_with_counts(
-            self.handle,
-            channel,
-            meta,
-            (if_unused, if_empty),
-            counts,
-            self.turn.now,
-        )
+        commands.delete_with_counts(self.handle, channel, &delete, counts, now)
     }
 
     /// Runs `work` on a queue if it still exists. Refuses the client if its deletion is decided.
