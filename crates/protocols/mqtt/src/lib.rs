@@ -17,6 +17,7 @@
 //! | `codec` | packets and their properties |
 //! | `topic` | topic names, filters and routing keys |
 //! | `durable_queues` | the type and expiry of the queues of persistent sessions |
+//! | `removals` | removes the queues and bindings of sessions, unless a later connection has them |
 //! | `message` | converts messages to records and back |
 //! | `store` | the state of one vhost |
 //! | `hub` | the stores and settings that a node's connections share |
@@ -35,6 +36,7 @@ mod hub;
 pub mod inspect;
 mod limits;
 mod message;
+mod removals;
 mod store;
 mod store_worker;
 #[cfg(any(test, feature = "testing"))]

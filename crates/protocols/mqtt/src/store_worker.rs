@@ -19,12 +19,13 @@ use leveret_frontend::{
 use leveret_model::names::MQTT_STORE;
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
 
-use self::janitor::Janitor;
+use self::janitor::{Inspection, Janitor};
 use self::log::Log;
 use self::upkeep::Upkeep;
 use self::wills::Wills;
 use crate::hub::{Hub, SharedStore};
 use crate::limits::POLL_MS;
+use crate::removals::Removals;
 use crate::store::journal::Ticket;
 
 /// The channel numbers of a vhost's parts. The channels' incarnation numbers the vhost.
@@ -61,8 +62,8 @@ struct Shard {
     log: Log,
     wills: Wills,
     janitor: Janitor,
-    /// The ticket that the janitor waits for, and when it was issued.
-    inspection: Option<(Ticket, Timestamp)>,
+    /// The ticket that the janitor waits for, and the state when it was issued.
+    inspection: Option<(Ticket, Inspection)>,
 }
 
 impl StoreWorker {
@@ -152,11 +153,12 @@ impl Shard {
         }
         let done = self.inspection.take_if(|(it, _)| self.store.lock().journal.is_done(*it));
         match done {
-            Some((_, known_until)) => self.janitor.work(hub, known_until, broker),
+            Some((_, inspection)) => self.janitor.work(hub, inspection, broker),
             None => {
-                _ = self
-                    .inspection
-                    .get_or_insert_with(|| (self.store.lock().journal.sync(None), now))
+                self.inspection.get_or_insert_with(|| {
+                    let inspection = Inspection { at: now, removals: Removals::begin(broker) };
+                    (self.store.lock().journal.sync(None), inspection)
+                });
             }
         }
         next_will_at

@@ -15,11 +15,14 @@ pub(super) struct CallBatch {
     n_unanswered: usize,
     /// Whether failures are ignored, because later steps repeat what is missing.
     is_tentative: bool,
+    /// Whether a claim has refused one of its removals.
+    is_refused: bool,
 }
 
 impl CallBatch {
     pub(super) fn new(calls: impl IntoIterator<Item = Call>) -> Self {
-        Self { unsent: calls.into_iter().collect(), n_unanswered: 0, is_tentative: false }
+        let unsent = calls.into_iter().collect();
+        Self { unsent, n_unanswered: 0, is_tentative: false, is_refused: false }
     }
 
     pub(super) fn binding(specs: impl IntoIterator<Item = BindingSpec>) -> Self {
@@ -32,6 +35,10 @@ impl CallBatch {
 
     pub(super) fn tentative(self) -> Self {
         Self { is_tentative: true, ..self }
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused
     }
 
     /// Makes the calls that have room, and returns whether all are answered.
@@ -56,8 +63,12 @@ impl CallBatch {
         Ok(self.n_unanswered == 0)
     }
 
-    fn check(&self, answer: Answer) -> Result<(), BrokerError> {
+    fn check(&mut self, answer: Answer) -> Result<(), BrokerError> {
         match answer {
+            Answer::Applied(Err(BrokerError::InUse(_))) => {
+                self.is_refused = true;
+                Ok(())
+            }
             Answer::Applied(Err(error)) | Answer::Declared(Err(error)) if !self.is_tentative => {
                 Err(error)
             }

@@ -107,6 +107,10 @@ impl Qos0Queue {
         result
     }
 
+    pub(super) fn name(&self) -> &Arc<str> {
+        &self.queue.name
+    }
+
     /// Returns whether the session needs its own queue.
     pub(super) fn has_subscriptions(&self) -> bool {
         !self.new.is_empty()

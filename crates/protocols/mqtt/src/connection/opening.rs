@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use leveret_frontend::connection::{Login, LoginProgress};
-use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::{Access, Answer};
 use leveret_model::names::server_named;
-use leveret_model::{Command, Permission, QueueMeta, Timestamp};
+use leveret_model::{Permission, QueueMeta, Timestamp};
 use tracing::warn;
 
+use super::call_batch::CallBatch;
 use super::imported::Qos0Queue;
 use super::login;
-use super::plan::{RequestPlan, Step};
+use super::plan::{Removal, RequestPlan, Step};
 use super::session::{Claim, MqttSession, check_will, will_to_cancel};
 use super::subscribe::{self, Join};
 use super::subscriptions::Subscriptions;
@@ -24,6 +25,7 @@ use crate::durable_queues::{policy_expiry_s, qos0_queue, without_former_limit};
 use crate::fault::{Fault, Reason};
 use crate::hub::SharedStore;
 use crate::limits::{OPEN_TIMEOUT_MS, TAKEOVER_WAIT_MS};
+use crate::removals;
 use crate::store::entry::{Kind, SessionRecord, SessionState, StoredMessage, Value, Will};
 use crate::store::journal::Ticket;
 use crate::topic::{self, CLIENT_ID_BYTES_MAX};
@@ -280,16 +282,18 @@ impl Opening {
             let text = "the client's Maximum Packet Size does not admit a CONNACK";
             return Err(Fault::new(Reason::PACKET_TOO_LARGE, text));
         }
-        let mut plan = RequestPlan::new(connack, cx.now);
-        match self.find_queue(cx) {
-            Some(queue) if session.queue() == Some(queue.id) => {
-                plan.push(Step::Consume { queue: queue.name.clone(), share: None, no_ack: false });
-            }
-            Some(queue) => plan_deletion(&queue, &mut plan),
-            None => {}
+        let mut plan = RequestPlan::new(connack, cx);
+        let own = session.queue().map(|_| topic::session_queue(&self.client_id));
+        let resumed = own.iter().chain(self.qos0.as_ref().map(Qos0Queue::name));
+        let claim = |queue| removals::claim(&cx.client.vhost, Arc::clone(queue), &*cx.broker);
+        plan.push(Step::Batch(CallBatch::new(resumed.filter_map(claim))));
+        if let Some(queue) = own {
+            plan.push(Step::Consume { queue, share: None, no_ack: false });
+        } else if let Some(queue) = self.find_queue(cx) {
+            plan_deletion(queue, &mut plan);
         }
         if !is_present && let Some(queue) = self.find_qos0_queue(cx) {
-            plan_deletion(&queue, &mut plan);
+            plan_deletion(queue, &mut plan);
         } else if let Some(qos0) = self.qos0.take() {
             if session.queue().is_none() && qos0.has_subscriptions() {
                 let own = topic::session_queue(&self.client_id);
@@ -341,11 +345,9 @@ impl Opening {
     }
 }
 
-fn plan_deletion(queue: &QueueMeta, plan: &mut RequestPlan) {
-    let vhost = Arc::clone(&queue.vhost);
-    let name = Arc::clone(&queue.name);
+fn plan_deletion(queue: Arc<QueueMeta>, plan: &mut RequestPlan) {
     plan.push(Step::CatchUp);
-    plan.push(Step::Call(Call::Command(Command::DeleteQueue { vhost, name, id: Some(queue.id) })));
+    plan.push(Step::Remove(Removal::Queue(queue)));
 }
 
 /// Returns the size of the largest packet that a client accepts.

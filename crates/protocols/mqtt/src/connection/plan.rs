@@ -19,6 +19,7 @@ use super::turn::Turn;
 use crate::codec::Version;
 use crate::fault::{Fault, Reason};
 use crate::limits::OPEN_TIMEOUT_MS;
+use crate::removals::Removals;
 use crate::store::entry::{Qos2State, Share, Will};
 use crate::store::journal::Ticket;
 use crate::topic;
@@ -28,6 +29,8 @@ pub(super) enum Step {
     Call(Call),
     /// Several of them at once.
     Batch(CallBatch),
+    /// Removes a part of the session. If a successor could share it, a `CatchUp` comes first.
+    Remove(Removal),
     /// Creates a binding that a tentative batch has not created.
     EnsureBound(BindingSpec),
     /// Starts the consumer of an imported QoS 0 queue, unless that is gone.
@@ -53,9 +56,18 @@ pub(super) enum Step {
     Resume { is_present: bool, will: Option<Box<Will>> },
 }
 
+pub(super) enum Removal {
+    /// Bindings of the session's queue.
+    Bindings(Vec<BindingSpec>),
+    /// A queue of the previous session.
+    Queue(Arc<QueueMeta>),
+}
+
 pub(super) struct RequestPlan {
     steps: VecDeque<Step>,
     awaited: Option<Awaited>,
+    /// Begun with the plan, and again with each [`Step::CatchUp`].
+    removals: Removals,
     /// The content of the current [`Step::Join`].
     joining: Option<(Arc<str>, Option<usize>)>,
     timeout_at: Timestamp,
@@ -66,7 +78,8 @@ pub(super) struct RequestPlan {
 
 enum Awaited {
     Answer,
-    Batch(CallBatch),
+    /// The calls of a [`Step::Batch`], or of this [`Step::Remove`].
+    Batch(CallBatch, Option<Removal>),
     Cancellation(Option<Arc<str>>),
     Store(Ticket),
 }
@@ -91,13 +104,14 @@ pub(super) struct Parts<'a> {
 }
 
 impl RequestPlan {
-    pub(super) fn new(reply: Vec<u8>, now: Timestamp) -> Self {
+    pub(super) fn new<B: Broker>(reply: Vec<u8>, cx: &Turn<'_, B>) -> Self {
         let outcome = Outcome { reply, ..Outcome::default() };
         Self {
             steps: VecDeque::new(),
             awaited: None,
+            removals: Removals::begin(&*cx.broker),
             joining: None,
-            timeout_at: now.plus(OPEN_TIMEOUT_MS),
+            timeout_at: cx.now.plus(OPEN_TIMEOUT_MS),
             refusal: Vec::new(),
             outcome,
         }
@@ -139,11 +153,15 @@ impl RequestPlan {
         cx: &mut Turn<'_, B>,
     ) -> Result<bool, Fault> {
         loop {
-            if let Some(Awaited::Batch(batch)) = &mut self.awaited {
+            if let Some(Awaited::Batch(batch, removal)) = &mut self.awaited {
                 if answer.is_some() {
                     self.timeout_at = cx.now.plus(OPEN_TIMEOUT_MS);
                 }
                 if batch.advance(answer.take(), cx)? {
+                    // The claim is that of a successor, or the late one of a predecessor.
+                    if let Some(removal) = removal.take().filter(|_| batch.is_refused()) {
+                        self.prepend(vec![Step::CatchUp, Step::Remove(removal)]);
+                    }
                     self.awaited = None;
                 }
             }
@@ -220,7 +238,11 @@ impl RequestPlan {
     ) -> Result<(Option<Awaited>, Option<Answer>), Fault> {
         Ok(match step {
             Step::Call(call) => (Some(Awaited::Answer), cx.call(call)),
-            Step::Batch(batch) => (Some(Awaited::Batch(batch)), None),
+            Step::Batch(batch) => (Some(Awaited::Batch(batch, None)), None),
+            Step::Remove(removal) => {
+                let batch = CallBatch::new(self.calls_for(&removal, session));
+                (Some(Awaited::Batch(batch, Some(removal))), None)
+            }
             Step::EnsureBound(spec) if cx.broker.topology().is_bound(&spec) => (None, None),
             Step::EnsureBound(spec) => {
                 (Some(Awaited::Answer), cx.call(Call::Command(Command::Bind(spec))))
@@ -246,6 +268,9 @@ impl RequestPlan {
                 let missing = || {
                     BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, Arc::clone(&name)))
                 };
+                // Another queue of that name lacks the session's messages and bindings.
+                let expected = session.queue().filter(|_| share.is_none());
+                let queue = queue.filter(|queue| expected.is_none_or(|id| id == queue.id));
                 let queue = queue.ok_or_else(missing)?;
                 if share.is_none() {
                     session.set_queue(queue.id);
@@ -258,8 +283,7 @@ impl RequestPlan {
                 if session.store().lock().index.n_members(&filter) > 1 {
                     return Ok((None, None));
                 }
-                let call = Call::DeleteQueue { queue, if_unused: true, if_empty: false };
-                (Some(Awaited::Answer), cx.call(call))
+                (Some(Awaited::Answer), cx.call(self.removals.delete_if_unused(queue)))
             }
             Step::Cancel { share } => {
                 let own_queue = || topic::session_queue(session.client_id());
@@ -270,8 +294,11 @@ impl RequestPlan {
                     None => (None, None),
                 }
             }
-            Step::CatchUp if cx.broker.environment().process.is_none() => (None, None),
-            Step::CatchUp => (Some(Awaited::Store(session.sync())), None),
+            Step::CatchUp => {
+                self.removals = Removals::begin(&*cx.broker);
+                let is_member = cx.broker.environment().process.is_some();
+                (is_member.then(|| Awaited::Store(session.sync())), None)
+            }
             Step::Save => {
                 session.save();
                 (Some(Awaited::Store(session.sync())), None)
@@ -288,5 +315,16 @@ impl RequestPlan {
                 (ticket.map(Awaited::Store), None)
             }
         })
+    }
+
+    fn calls_for(&self, removal: &Removal, session: &MqttSession) -> Vec<Call> {
+        let unbind = |spec: &BindingSpec| {
+            let Some(queue) = session.queue() else { unreachable!("a binding has a queue") };
+            self.removals.unbind(queue, spec.clone())
+        };
+        match removal {
+            Removal::Bindings(specs) => specs.iter().map(unbind).collect(),
+            Removal::Queue(queue) => vec![self.removals.delete(queue)],
+        }
     }
 }

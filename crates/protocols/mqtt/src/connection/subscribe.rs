@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::call_batch::CallBatch;
 use super::imported;
-use super::plan::{Parts, RequestPlan, Step};
+use super::plan::{Parts, Removal, RequestPlan, Step};
 use super::retained::Scans;
 use super::subscriptions::{Subscriptions, check_topic, footprint};
 use super::turn::Turn;
@@ -28,7 +28,7 @@ use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
 use crate::limits::{FILTER_BYTES_MAX, SESSION_SHARES_MAX, SESSION_SUBSCRIPTIONS_MAX};
 use crate::store::entry::Share;
-use crate::topic;
+use crate::{removals, topic};
 
 /// The options of a filter before and after a SUBSCRIBE, which may name it several times.
 struct Replacement {
@@ -61,7 +61,7 @@ pub(super) fn subscribe<B: Broker>(
     if cx.must_repeat_checks() {
         return None;
     }
-    let mut plan = RequestPlan::new(Vec::new(), cx.now);
+    let mut plan = RequestPlan::new(Vec::new(), cx);
     let mut reasons = Vec::new();
     let mut own_qos = None;
     let mut refused = None;
@@ -122,7 +122,7 @@ pub(super) fn unsubscribe<B: Broker>(
     cx: &Turn<'_, B>,
 ) -> RequestPlan {
     let own_queue = topic::session_queue(parts.session.client_id());
-    let mut plan = RequestPlan::new(Vec::new(), cx.now);
+    let mut plan = RequestPlan::new(Vec::new(), cx);
     let mut reasons = Vec::new();
     let n_shares = parts.session.shares().len();
     let mut obsolete = Vec::new();
@@ -146,7 +146,7 @@ pub(super) fn unsubscribe<B: Broker>(
     if parts.session.is_durable() && !obsolete.is_empty() {
         plan.push(Step::CatchUp);
     }
-    plan.push(Step::Batch(CallBatch::unbinding(obsolete)));
+    plan.push(Step::Remove(Removal::Bindings(obsolete)));
     parts.subscriptions.release(shared_bytes(parts.session.shares()));
     if parts.session.shares().len() < n_shares {
         plan.push(Step::Save);
@@ -197,14 +197,17 @@ pub(super) fn restore(
     result.map(|()| all)
 }
 
-/// Plans the consumers of shared subscriptions, with their queues and bindings. Those are first
-/// created together; the steps of each subscription then find its failure, if there is one.
+/// Plans the consumers of shared subscriptions that the store has, with their queues and bindings.
+/// Those are first claimed and created together; the steps of each subscription then find its
+/// failure, if there is one.
 pub(super) fn join_all<B: Broker>(joins: Vec<Join>, plan: &mut RequestPlan, cx: &Turn<'_, B>) {
+    let mut claims = Vec::new();
     let mut new_queues = Vec::new();
     let mut all_specs = Vec::new();
     let mut steps = Vec::new();
     for Join { share, no_ack, reason_at } in joins {
         let queue = topic::shared_queue(&share.filter);
+        claims.extend(removals::claim(&cx.client.vhost, Arc::clone(&queue), &*cx.broker));
         let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).cloned();
         let declare = match existing {
             Some(existing) => QueueDeclare { id: None, ..existing.declaration() },
@@ -221,6 +224,7 @@ pub(super) fn join_all<B: Broker>(joins: Vec<Join>, plan: &mut RequestPlan, cx: 
         steps.push(Step::Consume { queue, share: Some(Arc::new(share)), no_ack });
         all_specs.extend(specs);
     }
+    plan.push(Step::Batch(CallBatch::new(claims)));
     plan.push(Step::Batch(CallBatch::new(new_queues).tentative()));
     plan.push(Step::Batch(CallBatch::binding(all_specs).tentative()));
     steps.into_iter().for_each(|step| plan.push(step));
@@ -323,7 +327,7 @@ fn rebind<B: Broker>(
         plan.push(Step::CatchUp);
     }
     plan.push(Step::Batch(CallBatch::binding(wanted)));
-    plan.push(Step::Batch(CallBatch::unbinding(obsolete)));
+    plan.push(Step::Remove(Removal::Bindings(obsolete)));
 }
 
 /// Returns the subscription as granted. A message can pass to another member, so its QoS is at

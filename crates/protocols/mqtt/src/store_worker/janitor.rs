@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_frontend::contract::{Broker, Call};
-use leveret_model::{ChannelKey, QueueMeta, Timestamp};
+use leveret_frontend::contract::Broker;
+use leveret_model::{ChannelKey, Timestamp};
 use tracing::warn;
 
 use crate::durable_queues::{qos0_queue, without_former_limit};
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{DUTIES_PER_TURN, POLL_MS};
+use crate::removals::Removals;
 use crate::store::entry::{Entry, Kind, Owner, SessionState, Stamp, Value};
 use crate::topic;
 
@@ -26,6 +27,13 @@ pub(super) struct Janitor {
     store: SharedStore,
     /// The shared subscriptions without members, with the time and number of the next attempt.
     vacated: BTreeMap<Arc<str>, (Timestamp, u8)>,
+}
+
+/// The moment up to which the store is current.
+#[derive(Clone, Copy)]
+pub(super) struct Inspection {
+    pub(super) at: Timestamp,
+    pub(super) removals: Removals,
 }
 
 impl Janitor {
@@ -43,16 +51,18 @@ impl Janitor {
             || !self.lost_owners(hub, broker).is_empty()
     }
 
-    /// Does a bounded part of the work that was due at `now`, up to which the store is current.
-    pub(super) fn work(&mut self, hub: &Hub, now: Timestamp, broker: &mut impl Broker) {
+    /// Does a bounded part of the work that was due at the inspection. A deletion is not awaited:
+    /// a later inspection shows whether its queue still exists.
+    pub(super) fn work(&mut self, hub: &Hub, inspection: Inspection, broker: &mut impl Broker) {
+        let now = inspection.at;
         for lost in self.lost_owners(hub, broker) {
             self.adopt(lost, hub.owner(broker), now);
         }
         for _ in 0..DUTIES_PER_TURN {
             let Some((kind, key)) = self.store.lock().index.expiries.pop_due(now) else { break };
-            self.expire(kind, &key, hub, now, broker);
+            self.expire(kind, &key, hub, inspection, broker);
         }
-        self.delete_vacated(now, broker);
+        self.delete_vacated(inspection, broker);
     }
 
     fn lost_owners(&self, hub: &Hub, broker: &impl Broker) -> Vec<Owner> {
@@ -90,7 +100,7 @@ impl Janitor {
         kind: Kind,
         key: &Arc<str>,
         hub: &Hub,
-        now: Timestamp,
+        Inspection { at: now, removals }: Inspection,
         broker: &mut impl Broker,
     ) {
         let Some((stamp, value)) = self.expired(kind, key, now) else { return };
@@ -107,7 +117,7 @@ impl Janitor {
             drop(topology);
             // The session stays until its queue is gone, which would otherwise revive it.
             if let Some(queue) = queue {
-                self.delete_if_unused(queue, broker);
+                broker.call(self.key, removals.delete_if_unused(queue));
                 let retry_at = now.plus(POLL_MS);
                 return self.store.lock().index.expiries.add(retry_at, kind, Arc::clone(key));
             }
@@ -141,7 +151,8 @@ impl Janitor {
         store.get(kind, key).filter(|(_, value)| is_due(value))
     }
 
-    fn delete_vacated(&mut self, now: Timestamp, broker: &mut impl Broker) {
+    fn delete_vacated(&mut self, inspection: Inspection, broker: &mut impl Broker) {
+        let Inspection { at: now, removals } = inspection;
         let mut all = std::mem::take(&mut self.vacated);
         let new = std::mem::take(&mut self.store.lock().index.vacated);
         all.extend(new.into_iter().map(|filter| (filter, (now, 1))));
@@ -156,15 +167,10 @@ impl Janitor {
                 self.store.lock().index.leftovers.remove(filter);
                 return false;
             };
-            self.delete_if_unused(queue, broker);
+            broker.call(self.key, removals.delete_if_unused(queue));
             (*at, *attempt) = (now.plus(POLL_MS), *attempt + 1);
             true
         });
         self.vacated = all;
-    }
-
-    /// The result is not awaited: the caller looks again whether the queue exists.
-    fn delete_if_unused(&self, queue: Arc<QueueMeta>, broker: &mut impl Broker) {
-        broker.call(self.key, Call::DeleteQueue { queue, if_unused: true, if_empty: false });
     }
 }

@@ -5,10 +5,11 @@ use std::task::Waker;
 
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::{NodeProcess, Output};
-use leveret_model::Timestamp;
+use leveret_model::command::QueueClaim;
+use leveret_model::{Command, Timestamp};
 
 use super::*;
-use crate::limits::{TAKEOVER_WAIT_MS, TOMBSTONE_MS};
+use crate::limits::{EXPIRY_GRACE_MS, TAKEOVER_WAIT_MS, TOMBSTONE_MS};
 use crate::store::Store;
 use crate::store::entry::{Entry, Kind, Qos2State, Stamp, Value};
 
@@ -147,4 +148,153 @@ fn write_under_an_old_claim_outlasts_a_gap_only_with_that_claim() {
         store.write(Kind::Qos2, &entry.key, first, Some(Value::Qos2(Qos2State::default())));
         assert_eq!(store.discard_outdated(10, now), n_discarded);
     }
+}
+
+/// Lets the calls that `start` causes wait, as they do on a node that stalls.
+fn stall(world: &mut World, start: impl FnOnce(&mut World)) {
+    world.node.defer = true;
+    start(world);
+    world.node.defer = false;
+    assert_ne!(world.node.n_deferred(), 0);
+}
+
+fn end_stall(world: &mut World) {
+    world.node.answer_calls(world.node.n_deferred());
+    world.pass(1_000);
+}
+
+fn assert_receives(world: &mut World, client: ConnectionId) {
+    let publisher = world.clean("publisher");
+    world.send(publisher, &publish(0x32, "t", 1, "m"));
+    let packets = world.packets(client);
+    assert!(matches!(&packets[..], [only] if only.ends_with(b"m")), "{packets:?}");
+}
+
+fn assert_receives_offline(world: &mut World, client_id: &str) {
+    let publisher = world.clean("publisher");
+    world.send(publisher, &publish(0x32, "t", 1, "m"));
+    let packets = world.resume(client_id).2;
+    assert!(matches!(&packets[..], [only] if only.ends_with(b"m")), "{packets:?}");
+}
+
+fn unsubscribe(filter: &str) -> Vec<u8> {
+    packet(0xA2, &[&[0, 2, 0], &text(filter)])
+}
+
+#[test]
+fn stalled_unbind_spares_the_subscription_of_a_successor() {
+    let resubscribe = packet(0x82, &[&[0, 2, 0], &text("t"), &[2]]);
+    for flags in [0, CLEAN] {
+        for mut world in [cluster_node(), world()] {
+            let first = world.resume("a").0;
+            world.subscribe(first, "t", 1);
+            stall(&mut world, |world| world.send(first, &unsubscribe("t")));
+            let second = world.try_connect(&connect_packet("a", flags, PERSISTENT, &[])).0;
+            world.subscribe(second, "t", 1);
+            end_stall(&mut world);
+            assert_receives(&mut world, second);
+        }
+    }
+    // New options replace a binding too.
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "t", 1);
+    stall(&mut world, |world| world.send(first, &resubscribe));
+    world.node.answer_calls(1);
+    stall(&mut world, |world| world.send(first, &[]));
+    let second = world.resume("a").0;
+    world.subscribe(second, "t", 1);
+    end_stall(&mut world);
+    assert_receives(&mut world, second);
+}
+
+#[test]
+fn stalled_unbind_of_a_clean_session_spares_the_next_queue_of_its_name() {
+    let mut world = cluster_node();
+    let first = world.clean("a");
+    world.subscribe(first, "t", 1);
+    stall(&mut world, |world| world.send(first, &unsubscribe("t")));
+    let second = world.clean("a");
+    world.subscribe(second, "t", 1);
+    end_stall(&mut world);
+    assert_receives(&mut world, second);
+}
+
+#[test]
+fn stalled_clean_start_spares_the_queue_of_a_successor() {
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "t", 1);
+    world.drop_socket(first);
+    let clean = open_slowly(&mut world, &connect_packet("a", CLEAN, PERSISTENT, &[]));
+    world.node.now = world.node.now.plus(TAKEOVER_WAIT_MS);
+    world.store().lock().presences.leave("a", ConnectionId(1_000));
+    stall(&mut world, |world| world.send(clean, &[]));
+    let second = world.resume("a").0;
+    world.subscribe(second, "t", 1);
+    end_stall(&mut world);
+    assert_receives(&mut world, second);
+}
+
+#[test]
+fn stalled_end_of_a_session_spares_a_queue_that_is_in_use_again() {
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "t", 1);
+    world.drop_socket(first);
+    let ended_at = world.node.now.plus(60_000);
+    world.pass(59_000);
+    stall(&mut world, |world| world.pass(3_000 + 2 * EXPIRY_GRACE_MS));
+    // The client's node has a slower clock.
+    world.node.now = Timestamp(ended_at.0 - 100);
+    let (second, is_present, _) = world.resume("a");
+    assert!(is_present);
+    world.drop_socket(second);
+    end_stall(&mut world);
+    assert_receives_offline(&mut world, "a");
+}
+
+#[test]
+fn stalled_deletion_of_a_shared_queue_spares_a_later_member() {
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "$share/g/t", 1);
+    stall(&mut world, |world| world.send(first, &unsubscribe("$share/g/t")));
+    world.node.answer_calls(1);
+    stall(&mut world, |world| world.pass(1_000));
+    // On another node the queue does not count as left behind.
+    world.store().lock().index.leftovers.clear();
+    let second = world.resume("b").0;
+    world.subscribe(second, "$share/g/t", 1);
+    world.drop_socket(second);
+    end_stall(&mut world);
+    assert_receives_offline(&mut world, "b");
+}
+
+#[test]
+fn session_whose_queue_is_deleted_during_the_takeover_is_not_present() {
+    let mut world = cluster_node();
+    let first = world.resume("a").0;
+    world.subscribe(first, "t", 1);
+    world.drop_socket(first);
+    let second = open_slowly(&mut world, &connect_packet("a", 0, PERSISTENT, &[]));
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: QUEUE.into(), id: None };
+    world.node.apply(&delete).unwrap();
+    world.pass(TAKEOVER_WAIT_MS);
+    assert_eq!(world.packets(second)[0][2], 0);
+    world.store().lock().presences.leave("a", ConnectionId(1_000));
+    assert!(!world.resume("a").1);
+}
+
+#[test]
+fn unsubscribe_is_repeated_after_the_late_claim_of_a_predecessor() {
+    let mut world = cluster_node();
+    let client = world.resume("a").0;
+    world.subscribe(client, "t", 1);
+    stall(&mut world, |world| world.send(client, &unsubscribe("t")));
+    let claim = QueueClaim { vhost: "/".into(), name: QUEUE.into(), number: None };
+    world.node.change_topology(&claim.into());
+    end_stall(&mut world);
+    assert_eq!(world.packets(client)[0][0], 0xB0);
+    assert_eq!(world.n_bindings_to(QUEUE), 0);
 }
