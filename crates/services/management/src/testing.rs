@@ -37,6 +37,8 @@ pub(crate) struct Fake {
     pub(crate) metrics: Mutex<HashMap<QueueId, QueueMetrics>>,
     /// Whether the queues have leaders that report figures.
     pub(crate) has_figures: Mutex<bool>,
+    /// The exchange that has counters, and the messages published to it.
+    pub(crate) busy_exchange: Mutex<(Arc<str>, u64)>,
     pub(crate) connections: Mutex<Vec<ConnectionView>>,
     pub(crate) channels: Mutex<Vec<ChannelView>>,
     pub(crate) consumers: Mutex<Vec<ConsumerView>>,
@@ -73,6 +75,7 @@ impl Fake {
             topology: Mutex::new(topology),
             metrics: Mutex::default(),
             has_figures: Mutex::new(true),
+            busy_exchange: Mutex::new(("amq.topic".into(), 5)),
             connections: Mutex::default(),
             channels: Mutex::default(),
             consumers: Mutex::default(),

@@ -314,11 +314,11 @@ impl Admin for Fake {
     }
 
     fn exchange_totals(&self) -> Vec<ExchangeTotals> {
-        let (vhost, exchange) = ("/".into(), "amq.topic".into());
+        let (exchange, published) = self.busy_exchange.lock().unwrap().clone();
         vec![ExchangeTotals {
-            vhost,
+            vhost: "/".into(),
             exchange,
-            published: 5,
+            published,
             confirmed: 4,
             routed: 9,
             returned: 0,

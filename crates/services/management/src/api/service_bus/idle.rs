@@ -28,8 +28,8 @@ pub async fn delete_idle_entities(state: Management) {
     let mut topics = TopicWatch::default();
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        watch.sweep(&app, app.admin.now()).await;
-        topics.sweep(&app, app.admin.now()).await;
+        watch.sweep(&app, || app.admin.now()).await;
+        topics.sweep(&app, || app.admin.now()).await;
     }
 }
 
@@ -55,12 +55,14 @@ struct Activity {
 }
 
 impl IdleWatch {
-    pub(super) async fn sweep(&mut self, app: &App, now: Timestamp) {
+    pub(super) async fn sweep(&mut self, app: &App, clock: impl Fn() -> Timestamp) {
         let all: Vec<_> = app.read(|topology| topology.vhosts().flat_map(idle::expiring).collect());
         let mut before = std::mem::take(&mut self.seen);
         for entity in all {
             let id = entity.queue.id;
             let Some(activity) = Activity::of(app, entity).await else { continue };
+            // A sweep can be slow, and a period must not start before the use that it follows.
+            let now = clock();
             let unchanged = before.remove(&id).filter(|earlier| earlier.activity == activity);
             let since = unchanged.map_or(now, |earlier| earlier.since);
             if now < since.plus(activity.entity.idle_ms) {

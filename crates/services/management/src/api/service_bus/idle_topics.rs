@@ -30,6 +30,12 @@ struct TopicName {
     name: Arc<str>,
 }
 
+impl TopicName {
+    fn of(topic: &Exchange) -> Self {
+        Self { vhost: Arc::clone(&topic.vhost), name: Arc::clone(&topic.name) }
+    }
+}
+
 struct Sighting {
     entity: ExpiringTopic,
     n_sent_here: u64,
@@ -38,41 +44,44 @@ struct Sighting {
 }
 
 impl TopicWatch {
-    pub(super) async fn sweep(&mut self, app: &App, now: Timestamp) {
+    pub(super) async fn sweep(&mut self, app: &App, clock: impl Fn() -> Timestamp) {
         let all: Vec<_> =
             app.read(|topology| topology.vhosts().flat_map(idle::expiring_topics).collect());
         let mut before = std::mem::take(&mut self.seen);
         if all.is_empty() {
             return;
         }
-        let mut sent_here = HashMap::new();
-        for totals in app.admin.exchange_totals() {
-            sent_here
-                .insert(TopicName { vhost: totals.vhost, name: totals.exchange }, totals.published);
-        }
+        let sent_here = count_own_sends(app);
         for entity in all {
             let topic = Arc::clone(&entity.topic);
-            let name = TopicName { vhost: Arc::clone(&topic.vhost), name: Arc::clone(&topic.name) };
+            let name = TopicName::of(&topic);
             let n_sent_here = sent_here.get(&name).copied().unwrap_or(0);
             let is_same =
                 |earlier: &Sighting| earlier.entity == entity && earlier.n_sent_here == n_sent_here;
             let earlier = match before.remove(&name).filter(is_same) {
-                Some(earlier) if now < earlier.since.plus(entity.idle_ms) => {
+                Some(earlier) if clock() < earlier.since.plus(entity.idle_ms) => {
                     self.seen.insert(name, earlier);
                     continue;
                 }
                 earlier => earlier,
             };
             let Some(n_sent_by_peer) = count_sends_of_peers(app, &topic).await else { continue };
-            if earlier.is_none_or(|earlier| earlier.n_sent_by_peer != n_sent_by_peer) {
-                self.seen
-                    .insert(name, Sighting { entity, n_sent_here, n_sent_by_peer, since: now });
-            } else if let Err(error) = delete(app, &entity).await {
+            // A sweep can be slow, and a period must not start before the sends that it follows.
+            let sighting = Sighting { entity, n_sent_here, n_sent_by_peer, since: clock() };
+            if earlier.is_none_or(|earlier| earlier.n_sent_by_peer != sighting.n_sent_by_peer) {
+                self.seen.insert(name, sighting);
+            } else if let Err(error) = delete(app, &sighting).await {
                 let Exchange { vhost, name, .. } = &*topic;
                 warn!(%vhost, %name, "cannot delete an idle Service Bus topic: {error}");
             }
         }
     }
+}
+
+/// Returns the messages that the clients of this node have sent to each exchange.
+fn count_own_sends(app: &App) -> HashMap<TopicName, u64> {
+    let totals = app.admin.exchange_totals().into_iter();
+    totals.map(|it| (TopicName { vhost: it.vhost, name: it.exchange }, it.published)).collect()
 }
 
 /// Returns the messages that the clients of each peer have sent to a topic, if all of them answer.
@@ -93,8 +102,9 @@ async fn count_sends_of_peers(app: &App, topic: &Exchange) -> Option<Vec<u64>> {
     Some(counts)
 }
 
-/// Deletes a topic, unless it holds messages or has changed since it was seen.
-async fn delete(app: &App, entity: &ExpiringTopic) -> Result<(), BrokerError> {
+/// Deletes a topic, unless it holds messages or has been used or changed since it was seen.
+async fn delete(app: &App, sighting: &Sighting) -> Result<(), BrokerError> {
+    let Sighting { entity, n_sent_here, n_sent_by_peer, .. } = sighting;
     let Exchange { vhost, name, .. } = &*entity.topic;
     let own_queues = app.read(|topology| {
         let backing = entity.topic.backing_queue().and_then(|name| topology.queue(vhost, &name));
@@ -111,8 +121,11 @@ async fn delete(app: &App, entity: &ExpiringTopic) -> Result<(), BrokerError> {
         }
     }
     let _turn = changes::wait_for_turn(vhost).await;
+    let sent_by_peer = count_sends_of_peers(app, &entity.topic).await;
+    let sent_here = count_own_sends(app).remove(&TopicName::of(&entity.topic)).unwrap_or(0);
+    let is_unused = sent_by_peer.as_ref() == Some(n_sent_by_peer) && sent_here == *n_sent_here;
     let all = app.read(|topology| topology.vhost(vhost).map(idle::expiring_topics));
-    if !all.unwrap_or_default().contains(entity) {
+    if !is_unused || !all.unwrap_or_default().contains(entity) {
         return Ok(());
     }
     let command = Command::DeleteExchange {

@@ -1,5 +1,6 @@
 //! Tests of the HTTP API of Service Bus through its router, and of the deletion of idle entities.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -68,7 +69,7 @@ impl Bus {
     }
 
     async fn sweep(&self, watch: &mut IdleWatch, now_ms: u64) {
-        watch.sweep(&Arc::new(self.fake.state()), Timestamp(now_ms)).await;
+        watch.sweep(&Arc::new(self.fake.state()), || Timestamp(now_ms)).await;
     }
 }
 
@@ -237,7 +238,7 @@ async fn idle_topic_goes_unless_it_is_updated() {
     for path in ["/idle", "/updated"] {
         bus.create("Topic", path, IDLE).await;
     }
-    watch.sweep(&app, Timestamp(0)).await;
+    watch.sweep(&app, || Timestamp(0)).await;
     let properties =
         format!("<TopicDescription>{IDLE}<UserMetadata>a</UserMetadata></TopicDescription>");
     let entry = format!("<entry><content>{properties}</content></entry>");
@@ -245,11 +246,54 @@ async fn idle_topic_goes_unless_it_is_updated() {
     for (now_ms, wanted) in
         [(IDLE_MS - 1, [200, 200]), (IDLE_MS, [404, 200]), (2 * IDLE_MS, [404, 404])]
     {
-        watch.sweep(&app, Timestamp(now_ms)).await;
+        watch.sweep(&app, || Timestamp(now_ms)).await;
         for (path, status) in ["/idle", "/updated"].into_iter().zip(wanted) {
             assert_eq!(bus.ask("GET", path, &[], "").await.status, status, "{path} at {now_ms}");
         }
     }
+}
+
+/// Holds a sweep up at its first deletion, and runs `meanwhile`.
+async fn stall(sweep: impl Future<Output = ()>, meanwhile: impl FnOnce()) {
+    let turn = super::changes::wait_for_turn("/").await;
+    tokio::join!(biased; sweep, async {
+        meanwhile();
+        drop(turn);
+    });
+}
+
+#[tokio::test]
+async fn slow_sweep_does_not_shorten_the_period_after_a_send() {
+    // In one of the rounds, the sweep comes to the used queue after the idle one.
+    for (idle, used) in [("a", "b"), ("b", "a")] {
+        let (bus, mut watch) = (Bus::new(), IdleWatch::default());
+        let app = Arc::new(bus.fake.state());
+        for path in ["/a", "/b"] {
+            bus.create("Queue", path, IDLE).await;
+        }
+        bus.sweep(&mut watch, 0).await;
+        bus.fake.fill(used, 1, 1);
+        let now_ms = Cell::new(IDLE_MS);
+        let send = || {
+            now_ms.set(IDLE_MS + 100_000);
+            bus.fake.fill(used, 2, 2);
+        };
+        stall(watch.sweep(&app, || Timestamp(now_ms.get())), send).await;
+        bus.sweep(&mut watch, now_ms.get() + IDLE_MS - 1).await;
+        let queues = bus.queues();
+        assert!(queues.contains(&used.to_owned()) && !queues.contains(&idle.to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn send_during_a_slow_sweep_restarts_the_period_of_a_topic() {
+    let (bus, mut watch) = (Bus::new(), TopicWatch::default());
+    let app = Arc::new(bus.fake.state());
+    bus.create("Topic", "/t", IDLE).await;
+    watch.sweep(&app, || Timestamp(0)).await;
+    let send = || *bus.fake.busy_exchange.lock().unwrap() = ("t".into(), 1);
+    stall(watch.sweep(&app, || Timestamp(IDLE_MS)), send).await;
+    assert_eq!(bus.ask("GET", "/t", &[], "").await.status, 200);
 }
 
 #[tokio::test]
