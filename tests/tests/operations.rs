@@ -2,12 +2,15 @@
 //! `quorum_status`, and the reports of a lost majority.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use leveret_tests::node::{Node, SECRET, cluster, cluster_with};
 use leveret_tests::series::metrics;
 use leveret_tests::{Client, Outgoing, ReceivedRequest, TIMEOUT, eventually, web_server};
+use rustix::process::Signal;
 use serde_json::Value;
 
 const QUORUM: &str = r#"{"durable":true,"arguments":{"x-queue-type":"quorum"}}"#;
@@ -102,6 +105,39 @@ fn drain_moves_leaders_and_revive_returns_the_node_to_service() {
     Client::connect(nodes[0].broker()).close();
     nodes[0].declare("after");
     assert!(is_led_by_first("after"));
+}
+
+#[test]
+fn revive_that_meets_the_end_of_a_pause_returns_the_node_to_service_or_fails() {
+    let Some(nodes) = cluster() else { return };
+    let drained = &nodes[2];
+    ctl(drained, &["drain"]);
+    drained.broker().signal(Signal::STOP);
+    eventually("the node is fenced", TIMEOUT, || {
+        nodes[0].status().to_string().contains("stopped").then_some(())
+    });
+    // The node must read the request before it learns of its fence. Its peers therefore drop their
+    // connections to it, and are slow to answer.
+    leveret_tests::pause(Duration::from_secs(3));
+    nodes[..2].iter().for_each(|node| node.broker().signal(Signal::STOP));
+    let mut socket = TcpStream::connect(drained.broker().management()).unwrap();
+    let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
+    write!(socket, "DELETE /api/leveret/maintenance HTTP/1.1\r\n{login}\r\n\r\n").unwrap();
+    drained.broker().signal(Signal::CONT);
+    leveret_tests::pause(Duration::from_millis(200));
+    nodes[..2].iter().for_each(|node| node.broker().signal(Signal::CONT));
+    let mut response = String::new();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    BufReader::new(&socket).read_line(&mut response).unwrap();
+    if !response.contains("204") {
+        eventually("a revival", TIMEOUT, || {
+            drained.ctl(&["revive"]).status.success().then_some(())
+        });
+    }
+    eventually("the node is in service", TIMEOUT, || {
+        (status(drained, "/api/health/checks/is-in-service") == 200).then_some(())
+    });
+    Client::connect(drained.broker()).close();
 }
 
 #[test]

@@ -154,16 +154,20 @@ impl Maintenance {
     /// Turns the mode off, and waits until clients can connect.
     pub(crate) async fn revive(&self) -> Result<(), ReplicaChangeError> {
         let _proposing = self.proposing.lock().await;
-        match self.own_state() {
-            Some((_, NodeState::Draining)) if self.node.feature_level() < FeatureLevel::V1 => {
-                let reason = "at feature level 0 only a restart ends maintenance mode";
-                return Err(ReplicaChangeError::Refused(reason.to_owned()));
+        // After a pause, this node may learn only from a commit that it has been fenced.
+        while let Some((me, state)) = self.own_state() {
+            match state {
+                NodeState::Draining if self.node.feature_level() < FeatureLevel::V1 => {
+                    let reason = "at feature level 0 only a restart ends maintenance mode";
+                    return Err(ReplicaChangeError::Refused(reason.to_owned()));
+                }
+                NodeState::Draining => {
+                    self.commit(ClusterCommand::Revive { node: me.node }).await?
+                }
+                NodeState::Stopped => self.unfence(me).await?,
+                // The controller unfences a node that was not draining.
+                NodeState::Up | NodeState::Fenced => break,
             }
-            Some((me, NodeState::Draining)) => {
-                self.commit(ClusterCommand::Revive { node: me.node }).await?;
-            }
-            Some((me, NodeState::Stopped)) if self.is_on() => self.unfence(me).await?,
-            _ => {}
         }
         membership::clear_departure(&self.data_dir)
             .map_err(|error| ReplicaChangeError::Refused(error.to_string()))?;
