@@ -17,7 +17,9 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges, MetadataEvent};
+use leveret_cluster::metadata::{
+    ClusterCommand, Metadata, MetadataChanges, MetadataEvent, NodeState as Liveness,
+};
 use leveret_cluster::rare::Rare;
 use leveret_cluster::{
     ApplyResult, DurableState, LogCommand, MetadataEntry, SnapshotCommands, StateMachine,
@@ -173,7 +175,7 @@ impl StateMachine for MetadataApplier {
                 let mut is_fenced = false;
                 self.transient
                     .change_transients(now, |update| is_fenced = update.cluster_changed(command));
-                if is_fenced {
+                if is_fenced && !self.is_own_stop(command, from) {
                     self.on_fenced(now);
                 }
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
@@ -536,6 +538,14 @@ impl MetadataApplier {
     fn on_fenced(&self, now: Timestamp) {
         self.disconnect_subscribers();
         self.coordinator.end_locks(now);
+    }
+
+    /// Returns whether an applied command ends this node's shutdown, which has closed its clients.
+    fn is_own_stop(&self, command: &ClusterCommand, from: NodeId) -> bool {
+        let state = self.peers.with_metadata(|all| all.node(from).map(|node| node.state));
+        matches!(command, ClusterCommand::Fence { lease_over: true, .. })
+            && from == self.peers.me()
+            && state == Some(Liveness::Stopped)
     }
 
     /// Closes the connections that own, consume from or poll a non-durable queue of this node.

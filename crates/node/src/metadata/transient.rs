@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState as Liveness};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::TransientUpdate;
 use leveret_cluster::wire::routing::LogPosition;
@@ -57,6 +57,7 @@ pub(crate) struct Transients {
     gossip: Gossip,
     transfers: Transfers,
     pub(super) expected: Expected,
+    /// Whether this node is down or forgotten, also after a drain.
     is_fenced: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
@@ -153,7 +154,7 @@ impl RegistryUpdate<'_> {
     pub(super) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
         self.advance(Registry::count_command);
         if let ClusterCommand::Fence { node, lease_over: false, .. } = *command
-            && self.sync.peers.with_metadata(|all| is_fenced(all, node))
+            && !self.sync.peers.with_metadata(|all| all.is_live(node))
         {
             self.state.expected.note_early_fence(node, self.now);
         }
@@ -206,11 +207,7 @@ impl RegistryUpdate<'_> {
 
     /// Follows the metadata of a start or a snapshot, whose `down` nodes may still hold a lease.
     fn follow_unseen_entries(&mut self, down: &[NodeId]) {
-        for &node in down {
-            if self.sync.peers.with_metadata(|all| is_fenced(all, node)) {
-                self.state.expected.note_unseen_fence(node);
-            }
-        }
+        down.iter().for_each(|node| self.state.expected.note_unseen_fence(*node));
         self.follow_metadata();
         self.sync.update_expected(self.state);
     }
@@ -232,7 +229,7 @@ impl RegistryUpdate<'_> {
     /// Updates the members and the feature level from the cluster metadata.
     fn follow_metadata(&mut self) {
         let (members, is_fenced) =
-            self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
+            self.sync.peers.with_metadata(|all| (members(all), !all.is_live(self.me.node)));
         self.state.is_fenced = is_fenced;
         let has_changed = self.state.registry.set_members(members);
         if has_changed {
@@ -396,7 +393,7 @@ impl TransientSync {
             let state = &mut *self.transients.lock();
             // A fenced node is not fenced again when it loses contact. Only its lease shows that.
             let has_lapsed = state.lease_until != Timestamp(0) && state.lease_until <= now;
-            is_interrupted = has_lapsed && self.is_down_in(&state.registry);
+            is_interrupted = has_lapsed && state.is_fenced;
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
@@ -413,13 +410,7 @@ impl TransientSync {
 
     /// Returns whether the cluster commands so far have left this node fenced or stopped.
     pub(super) fn is_down(&self) -> bool {
-        self.is_down_in(&self.transients.lock().registry)
-    }
-
-    /// The fencing of a drained node makes it stopped, so `is_fenced` does not cover this.
-    fn is_down_in(&self, registry: &Registry) -> bool {
-        let Some(me) = self.peers.membership() else { return false };
-        !registry.members().iter().any(|it| it.node == me.node && it.is_live)
+        self.transients.lock().is_fenced
     }
 
     /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be
@@ -517,10 +508,6 @@ fn members(metadata: &Metadata) -> Vec<Member> {
     nodes
         .map(|(node, it)| Member { node, incarnation: it.incarnation, is_live: it.is_live() })
         .collect()
-}
-
-fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_none_or(|record| record.state == Liveness::Fenced)
 }
 
 /// Returns the vhost and name of the queue that a command deletes, binds or unbinds.

@@ -178,3 +178,45 @@ fn forgotten_node_does_not_delay_a_start() {
         assert!(serves(&world, 0));
     }
 }
+
+fn drain_node(world: &mut World) {
+    world.command(ClusterCommand::Drain { node: world.id(2) });
+    world.run_for(100);
+}
+
+#[test]
+fn declare_awaits_the_lease_of_a_drained_node() {
+    let learns: [fn(&mut World); 3] = [
+        |_| {},
+        |world| world.install_snapshot(0),
+        |world| {
+            world.crash(0, 0);
+            world.start(0);
+        },
+    ];
+    for learn_of_the_fence in learns {
+        for mut world in both_levels(46) {
+            drain_node(&mut world);
+            fence_early(&mut world);
+            learn_of_the_fence(&mut world);
+            assert_declare_outlasts_the_lease(&mut world);
+        }
+    }
+}
+
+#[test]
+fn drained_node_serves_no_client_between_its_fence_and_its_return() {
+    for mut world in both_levels(47) {
+        drain_node(&mut world);
+        let node = world.id(2);
+        let incarnation = world.metadata().node(node).unwrap().incarnation;
+        // The first steps of `leveret cluster leave`. The node still renews its lease.
+        world.command(ClusterCommand::Fence { node, incarnation, lease_over: false });
+        for ms in [100, 5_000] {
+            world.run_for(ms);
+            assert!(!serves(&world, 2), "no change waits for it");
+        }
+        world.command(ClusterCommand::Unfence { node, incarnation });
+        world.run_until("all nodes serve", |world| all_serve(world));
+    }
+}
