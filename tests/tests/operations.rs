@@ -109,16 +109,17 @@ fn drain_moves_leaders_and_revive_returns_the_node_to_service() {
 
 #[test]
 fn revive_that_meets_the_end_of_a_pause_returns_the_node_to_service_or_fails() {
-    let Some(nodes) = cluster() else { return };
+    // The peer connections time out first, so the fence does not wait in a socket buffer.
+    let Some(nodes) = cluster_with(&[("LEVERET_CLUSTER_NODE_TIMEOUT", "7000".to_owned())]) else {
+        return;
+    };
     let drained = &nodes[2];
     ctl(drained, &["drain"]);
     drained.broker().signal(Signal::STOP);
     eventually("the node is fenced", TIMEOUT, || {
         nodes[0].status().to_string().contains("stopped").then_some(())
     });
-    // The node must read the request before it learns of its fence. Its peers therefore drop their
-    // connections to it, and are slow to answer.
-    leveret_tests::pause(Duration::from_secs(3));
+    // The node reads the request before its peers tell it of the fence.
     nodes[..2].iter().for_each(|node| node.broker().signal(Signal::STOP));
     let mut socket = TcpStream::connect(drained.broker().management()).unwrap();
     let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
