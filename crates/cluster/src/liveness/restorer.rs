@@ -8,9 +8,7 @@ use leveret_model::QueueId;
 use crate::bugs::Regression;
 use crate::ids::{NodeId, ReplicaId};
 use crate::limits::Limits;
-use crate::metadata::{
-    ClusterCommand, FeatureLevel, Metadata, NodeInfo, NodeState, ReplicaRole, SyncMode,
-};
+use crate::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeInfo, ReplicaRole, SyncMode};
 
 /// The part of the Raft leader's controller that restores replica counts.
 #[derive(Clone, Debug, Default)]
@@ -18,18 +16,10 @@ pub(super) struct Restorer {
     /// The additions of the last round. One that is not applied yet is repeated for the same node,
     /// because a second choice would give the queue a replica too many.
     proposed: BTreeMap<QueueId, NodeId>,
-    /// The nodes as they were when no queue could get a replica. The queues are not visited again
-    /// until that changes.
-    idle_with: Vec<NodeSummary>,
-    /// The digest of the replica targets then. A change of a queue's type changes only that.
-    idle_targets: u64,
     /// The out-of-sync replicas that have been seen with automatic sync. If one has manual sync
     /// again, an operator has cancelled the copy.
     copying: BTreeSet<ReplicaId>,
 }
-
-/// A node's id, state, whether it is replaced, and its number of replicas.
-type NodeSummary = (NodeId, NodeState, bool, u64);
 
 /// A node's replicas, including those that this round adds.
 #[derive(Clone, Copy, Default)]
@@ -65,24 +55,14 @@ impl Restorer {
 
     /// Returns the additions to commit now, at most one per queue.
     pub(super) fn additions(&mut self, metadata: &Metadata) -> Vec<ClusterCommand> {
-        let summary = |(id, it): (NodeId, &NodeInfo)| (id, it.state, it.replaced, it.n_replicas);
-        let nodes: Vec<NodeSummary> = metadata.nodes().map(summary).collect();
-        // A replica that begins to lack disk space changes no summary.
-        let has_shortage = metadata.nodes().any(|(id, _)| metadata.is_short_of_room(id));
-        let targets = metadata.targets_digest();
-        if metadata.feature_level() < FeatureLevel::V2
-            || nodes == self.idle_with && targets == self.idle_targets && !has_shortage
-            || Regression::ReplicasStayLost.is_planted()
-        {
+        if Regression::ReplicasStayLost.is_planted() {
             return Vec::new();
         }
         let earlier = std::mem::take(&mut self.proposed);
-        let mut short: Vec<_> =
-            metadata.queues().filter(|(id, queue)| metadata.can_restore(*id, queue)).collect();
-        self.idle_with = if short.is_empty() { nodes } else { Vec::new() };
-        self.idle_targets = targets;
         // Only a leader can fill a new replica.
-        short.retain(|(_, queue)| queue.leader.is_some());
+        let mut short = Vec::from_iter(
+            metadata.restorable_queues().filter(|(_, queue)| queue.leader.is_some()),
+        );
         if short.is_empty() {
             return Vec::new();
         }

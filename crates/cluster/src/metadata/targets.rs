@@ -86,17 +86,22 @@ impl Metadata {
     }
 
     /// Returns whether a quorum queue or stream lacks a replica that a node could take.
-    pub(crate) fn can_restore(&self, queue: QueueId, assignment: &QueueAssignment) -> bool {
+    pub(super) fn can_restore(&self, queue: QueueId, assignment: &QueueAssignment) -> bool {
         let lacks = |target: &ReplicaTarget| self.lasting(assignment).count() < target.restored;
         self.targets.0.get(&queue).is_some_and(lacks)
             && assignment.replicas.len() < REPLICAS_MAX
             && self.free_nodes(assignment).next().is_some()
     }
 
-    /// Returns a number that changes with the set of queues that have a target.
-    pub(crate) fn targets_digest(&self) -> u64 {
-        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
-        self.targets.0.keys().fold(0, |digest, id| (digest ^ id.0).wrapping_mul(MULTIPLIER))
+    /// Returns the queues for which [`Self::can_restore`] holds. It runs with every heartbeat, so
+    /// it visits only those with a target, and just counts their replicas while all of them last.
+    pub(crate) fn restorable_queues(&self) -> impl Iterator<Item = (QueueId, &QueueAssignment)> {
+        let do_all_last = self.nodes().all(|(id, it)| !it.replaced && !self.is_short_of_room(id));
+        self.targets.0.iter().filter_map(move |(&id, target)| {
+            let assignment = &**self.queue(id)?;
+            let is_complete = do_all_last && assignment.replicas.len() >= target.restored;
+            (!is_complete && self.can_restore(id, assignment)).then_some((id, assignment))
+        })
     }
 
     /// Returns the data nodes that are up and have no replica of a queue.

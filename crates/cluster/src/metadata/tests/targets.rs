@@ -3,7 +3,7 @@
 use super::*;
 use crate::limits::Limits;
 use crate::liveness::Controller;
-use crate::metadata::FeatureLevel;
+use crate::metadata::{FeatureLevel, Placement};
 use leveret_model::Timestamp;
 
 /// Metadata with one quorum queue, and the Raft leader's controller.
@@ -98,6 +98,18 @@ fn operator_lowers_and_raises_the_target() {
     (3..=4).for_each(|node| it.add_member(node));
     it.forget(2);
     assert_eq!((it.restore(), it.report()), ("1* 3 4 (5)".into(), "3 of 4, restoring".into()));
+}
+
+#[test]
+fn target_that_two_changes_of_type_raise_between_two_rounds_is_restored() {
+    let mut it = Fixture::new(TestMetadata::at_v2(3));
+    it.delete_member(3);
+    assert_eq!(it.restore(), "1* 2");
+    let quorum = it.meta.assignment(&it.queue).placement.clone();
+    for placement in [Placement::default(), quorum] {
+        it.meta.metadata.change_type(it.queue.id, placement, &mut it.meta.changes);
+    }
+    assert_eq!(it.restore(), "1* 2 (3)");
 }
 
 #[test]
