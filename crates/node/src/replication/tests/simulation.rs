@@ -416,6 +416,14 @@ fn repeat_that_its_consumer_defers_is_drained() {
 }
 
 #[test]
+fn stream_with_only_unconfirmed_messages_is_read_to_its_end() {
+    let case = "1798975023381:Amqp10,Crash,Deduplicates,Delete,MirroredAllQueue,\
+                MirroredChangingQueue,References,SmallLimits,Stream,StreamQueue,Witness:\
+                6,7,9,10,25,26,27,62";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -235,8 +235,20 @@ impl Run {
             if let Some(stream) = streams.iter().find(|it| !run.scene.ledger.is_all_acked(**it)) {
                 return Err(format!("D1: stream {stream} lacks a confirmed message"));
             }
+            if let Some(stream) = streams.iter().find(|it| run.has_unread_messages(**it)) {
+                return Err(format!("L1: stream {stream} is not read to its end"));
+            }
             rest::check_queues_are_empty(&run.scene)
         });
+    }
+
+    /// Returns whether a stream has messages beyond the last delivered one. They may be
+    /// unconfirmed, and still count for the sequence of their reference (S1).
+    fn has_unread_messages(&self, stream: usize) -> bool {
+        let scene = &self.scene;
+        let id = scene.routes.id(stream).filter(|_| scene.streams.is_checked(stream));
+        let cell = id.and_then(|id| scene.world.node(scene.leader(id)?)?.state().queues().get(id));
+        cell.is_some_and(|it| !scene.streams.is_read(stream, it.queue.lock().n_messages()))
     }
 
     /// Consumes from each queue with the client in its seat, and completes the deferred messages.

@@ -15,6 +15,8 @@ pub(super) struct Streams {
     sent: BTreeMap<String, Vec<usize>>,
     /// The offset at which each of those was seen.
     offsets: BTreeMap<usize, Option<u64>>,
+    /// The offset after the highest one that was delivered, by stream.
+    read_until: BTreeMap<usize, u64>,
     /// By stream and name.
     groups: BTreeMap<(usize, &'static str), Group>,
     /// The streams that a client has begun to delete, so that an offset may have two meanings.
@@ -74,12 +76,19 @@ impl Streams {
 
     /// Checks that a stream has a message with a reference only once.
     pub(super) fn check_offset(&mut self, stream: usize, number: usize, offset: u64) {
+        let read_until = self.read_until.entry(stream).or_default();
+        *read_until = (offset + 1).max(*read_until);
         if self.is_checked(stream)
             && let Some(known) = self.offsets.get_mut(&number)
         {
             let first = *known.get_or_insert(offset);
             assert!(first == offset, "S1: {number} is stored at the offsets {first} and {offset}");
         }
+    }
+
+    /// Returns whether a consumer has reached the end of a stream with `n_messages`.
+    pub(super) fn is_read(&self, stream: usize, n_messages: u64) -> bool {
+        self.read_until.get(&stream).copied().unwrap_or(0) >= n_messages
     }
 
     /// Returns each reference with the last of its messages that was seen in a stream.
