@@ -424,6 +424,11 @@ fn stream_with_only_unconfirmed_messages_is_read_to_its_end() {
 }
 
 #[test]
+fn node_is_started_again_if_a_late_fence_leaves_it_the_last_replica() {
+    assert_eq!(simulate(&Case::of(1_798_975_008_271), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::liveness::REPLACE_AFTER_MS;
 use leveret_cluster::metadata::{ClusterCommand, Metadata, NodeRole};
+use leveret_engine::QueueId;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
@@ -89,13 +90,8 @@ impl Run {
 
     /// Checks that the disk that is about to go is not the last with all messages of a queue (D1).
     fn check_is_spare(&self, at: usize) {
-        let world = &self.scene.world;
-        for (queue, assignment) in world.metadata().queues() {
-            let cell = world.node(at).and_then(|node| node.state().queues().get(queue));
-            let Some(cell) = cell else { continue };
-            if !assignment.complete().eq([world.id(at)]) {
-                continue;
-            }
+        let Some(node) = self.scene.world.node(at) else { return };
+        if let Some(cell) = self.last_replicas(at).find_map(|id| node.state().queues().get(id)) {
             let queue = cell.queue.lock();
             panic!(
                 "D1: the waits have passed, and replacing machine {at} loses the last complete \
@@ -104,6 +100,12 @@ impl Run {
                 queue.n_messages()
             );
         }
+    }
+
+    /// Returns the queues whose only complete replica is on a machine.
+    fn last_replicas(&self, at: usize) -> impl Iterator<Item = QueueId> {
+        let (metadata, node) = (self.scene.world.metadata(), self.scene.world.id(at));
+        metadata.queues().filter(move |(_, it)| it.complete().eq([node])).map(|(queue, _)| queue)
     }
 
     /// Replaces a machine or its disk, and returns the machine that has taken its place.
@@ -133,7 +135,6 @@ impl Run {
                 let new = self.join();
                 self.let_clients_act();
                 self.await_waits();
-                self.check_is_spare(old);
                 self.remove(old);
                 new
             }
@@ -162,6 +163,26 @@ impl Run {
 
     /// Stops a machine and forgets it. In a long run, the cluster first replaces it by itself.
     pub(super) fn remove(&mut self, at: usize) {
+        self.stop(at);
+        // A node that was excluded for a healed partition can be fenced after the waits have
+        // passed. The cluster then refuses to forget this one, so the operator starts it again.
+        if self.last_replicas(at).next().is_some() {
+            self.heal_all();
+            self.wait_for_responses();
+            self.sync_replicas(true);
+            self.await_waits();
+            self.stop(at);
+        }
+        if self.scene.plan.faults.are_long && self.scene.world.random.random() {
+            self.pass(REPLACE_AFTER_MS);
+        }
+        self.scene.world.forget(at);
+        self.serve_all();
+    }
+
+    /// Stops a machine on which the waits have passed, and waits until it is fenced.
+    fn stop(&mut self, at: usize) {
+        self.check_is_spare(at);
         self.crash(at);
         self.wait_until(RECOVERY_MS, |run| {
             match run.scene.world.metadata().is_live(run.scene.world.id(at)) {
@@ -169,11 +190,6 @@ impl Run {
                 false => Ok(()),
             }
         });
-        if self.scene.plan.faults.are_long && self.scene.world.random.random() {
-            self.pass(REPLACE_AFTER_MS);
-        }
-        self.scene.world.forget(at);
-        self.serve_all();
     }
 }
 
