@@ -85,7 +85,31 @@ fn publishes_that_reach_a_deleted_queue_count_as_its_drops() {
     Publisher::connect(&world, 1, queue).publish(&mut world, 0..5);
     delete_main(&mut world);
     world.run_for(1_000);
-    let history = world.node(0).unwrap().stats().drops().history.lock();
+    assert_eq!(n_dropped(&world, 0), 5);
+}
+
+#[test]
+fn publishes_count_once_if_their_queue_is_deleted_while_its_leader_is_fenced() {
+    let mut world = World::new(3, 5);
+    let queue = world.declare(0, "main");
+    world.run_for(1_000);
+    world.slow_disk(0, 60_000);
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(100);
+    world.set_raft_partitioned(0, true);
+    world.run_until("the leader is fenced", |world| world.leader(queue).is_none());
+    world.run_for(100);
+    publisher.publish(&mut world, 5..7);
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    world.commit_topology(1, delete);
+    world.set_raft_partitioned(0, false);
+    world.run_for(1_000);
+    assert_eq!([0, 1].map(|at| n_dropped(&world, at)), [5, 2]);
+}
+
+fn n_dropped(world: &World, at: usize) -> u64 {
+    let history = world.node(at).unwrap().stats().drops().history.lock();
     let own = history.iter().filter(|(it, _)| it.site == DropSite::Queue("main".into()));
-    assert_eq!(own.map(|(it, _)| it.n).sum::<u64>(), 5);
+    own.map(|(it, _)| it.n).sum()
 }
