@@ -398,9 +398,13 @@ impl WorkDelivery {
         let levels = log.messages.iter().enumerate();
         let heads = levels.filter_map(|(at, level)| Some((at, level.ready_head()?.start)));
         let consumers = self.consumers.as_deref();
+        // A large block at another head could keep the awaited one from getting its memory.
+        let is_loading = self.backlog.is_loading(log);
+        let is_short = log.disk.is_short_of_memory();
         let head_need = match consumers {
-            Some(all) if !log.disk.is_short_of_memory() => all.head_need(),
-            Some(all) if all.any_eligible() => HeadNeed::Now,
+            Some(_) if !is_short && is_loading => HeadNeed::Later,
+            Some(all) if !is_short => all.head_need(),
+            Some(all) if all.any_eligible() && !is_loading => HeadNeed::Now,
             _ => HeadNeed::None,
         };
         Needs {

@@ -52,7 +52,7 @@ pub(in crate::queue) struct Needs {
 pub(in crate::queue) enum HeadNeed {
     #[default]
     None,
-    /// A consumer without credit may never ask, so the blocks stay only if none is large.
+    /// The consumers have no credit or wait for another block, so these stay only if none is large.
     Later,
     Now,
 }

@@ -6,7 +6,7 @@ use super::disk::Disk;
 use super::support::{Bench, Draft, GROUP_HEADER, dead_letter, grouped_by, spec};
 use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::limits::{GROUP_LOOK_AHEAD_BYTES, GROUP_LOOK_AHEAD_MESSAGES};
+use crate::limits::{GROUP_LOOK_AHEAD_BYTES, GROUP_LOOK_AHEAD_MESSAGES, LARGE_BLOCK_BYTES};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
 use crate::queue::effects::PublishBatch;
@@ -307,6 +307,27 @@ fn backlog_beyond_the_deliveries_stays_paged_out() {
     assert!(
         queue.bench.queue.paged_out().0 > 9_000 && queue.bench.queue.groups().memory() < 100_000
     );
+}
+
+#[test]
+fn large_block_at_the_end_of_the_look_ahead_is_evicted_while_another_is_awaited() {
+    for is_short in [false, true] {
+        let mut queue = Grouped::durable();
+        let large = Draft { len: LARGE_BLOCK_BYTES, ..Draft::default() };
+        queue.publish_like("a", large);
+        queue.consume(1, 1);
+        assert_eq!(queue.take(1), [1]);
+        queue.page_out();
+        queue.bench.queue.log_mut().set_short_of_memory(is_short);
+        queue.settle(1, 1, Settlement::Requeue);
+        queue.publish_like("b", large);
+        assert!(queue.bench.queue.is_loading());
+        queue.page_out();
+        assert_eq!(queue.bench.queue.paged_out().0, 2);
+        assert_eq!(queue.take(1), [-1]);
+        queue.settle(1, 1, Settlement::Ack);
+        assert_eq!(queue.take(1), [2]);
+    }
 }
 
 #[test]
