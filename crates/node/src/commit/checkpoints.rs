@@ -222,7 +222,7 @@ impl Checkpointer {
             let is_overrun =
                 cell.replica.is_present() && self.state.journal().pressure().is_overrun();
             let step = if is_overrun { wanted * REPLICA_STEPS } else { wanted };
-            let mut freed = self.evict_undeliverable(&cell, step);
+            let mut freed = self.evict_without_checkpoint(&cell, step);
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
                 let paged = queue.page_out_detached(step.saturating_sub(freed), bodies);
                 freed += paged.freed + paged.leaving;
@@ -240,13 +240,16 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Frees what an unavailable queue has read for its consumers, and returns the bytes.
-    fn evict_undeliverable(&self, cell: &Arc<QueueCell>, wanted: usize) -> usize {
+    /// Frees the stored blocks of a queue that is unavailable, or that cannot page out because its
+    /// last checkpoint is pending. Returns the bytes.
+    fn evict_without_checkpoint(&self, cell: &Arc<QueueCell>, wanted: usize) -> usize {
+        let is_pending = self.pending.contains(cell);
         let mut queue = cell.queue.lock();
-        if !cell.replica.may_checkpoint() {
+        let is_unavailable = queue.is_leader() && !queue.is_delivery_enabled();
+        if !(is_pending || is_unavailable) || !cell.replica.may_checkpoint() {
             return 0;
         }
-        let freed = queue.evict_undeliverable(wanted);
+        let freed = queue.evict_stored(wanted);
         if freed > 0 {
             self.state.queues().usage().note_changed(cell);
         }

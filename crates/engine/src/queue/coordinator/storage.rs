@@ -11,7 +11,7 @@ use crate::queue::ranges::positions;
 use crate::queue::storage::checkpoint::DetachedBodies;
 use crate::queue::storage::excerpt::{Assembled, Excerpt};
 use crate::queue::storage::ops::{DropReason, LogMode, OpIndex, QueueOp};
-use crate::queue::storage::paging::PagedOut;
+use crate::queue::storage::paging::{HeadNeed, PagedOut};
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::storage::stored::{Checkpoint, ChunkId};
 use crate::time::Timestamp;
@@ -223,18 +223,15 @@ impl Queue {
         pager.page_out(wanted)
     }
 
-    /// Frees about `wanted` bytes of stored blocks if this is a leader that cannot deliver, and
-    /// returns the bytes freed. It needs no checkpoint, which could wait for a majority.
-    pub fn evict_undeliverable(&mut self, wanted: usize) -> usize {
-        if !self.is_leader() || self.is_delivery_enabled() {
-            return 0;
-        }
-        self.evict_stored(wanted)
-    }
-
-    /// Frees about `wanted` bytes of blocks that are on disk already, and returns the bytes freed.
+    /// Frees about `wanted` bytes of stored blocks, and returns the bytes freed. It needs no
+    /// checkpoint, which could wait for followers. A queue that cannot deliver keeps no head.
     pub fn evict_stored(&mut self, wanted: usize) -> usize {
-        self.delivery.pager(&mut self.log).evict_stored(wanted)
+        let can_deliver = self.is_delivery_enabled();
+        let mut pager = self.delivery.pager(&mut self.log);
+        if !can_deliver {
+            pager.needs.head_need = HeadNeed::None;
+        }
+        pager.evict_stored(wanted)
     }
 
     /// Like [`Self::chunk_loaded`], but after `false` the queue still waits for the chunk.

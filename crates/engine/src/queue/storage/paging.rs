@@ -97,12 +97,12 @@ impl Pager<'_> {
         out
     }
 
-    /// Evicts about `wanted` bytes of blocks that need no new checkpoint, even at the heads.
-    /// Returns the bytes that are free at once.
+    /// Evicts about `wanted` bytes of blocks that need no new checkpoint. Returns the bytes that
+    /// are free at once.
     pub(in crate::queue) fn evict_stored(&mut self, wanted: usize) -> usize {
         let heads = self.near_head(1);
         let mut freed = 0;
-        for (at, first) in self.eviction_candidates(0, wanted, false) {
+        for (at, first) in self.eviction_candidates(usize::from(self.needs_head()), wanted, false) {
             if heads.contains(&(at, first)) {
                 self.checkpointer.disk.set_head_evicted(true);
             }

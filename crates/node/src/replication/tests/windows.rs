@@ -14,9 +14,9 @@ use leveret_frontend::memory::{Admission, Charge, MemoryLimits, MemoryUse, Stall
 use leveret_protocol_amqp10::testing::{WIDE, login, sender};
 use leveret_protocol_amqp10::{Connection, Settings, Transport};
 
-use super::{text, wait_in_sync};
+use super::{mirrored, text, wait_in_sync};
 use crate::testing::amqp::Amqp;
-use crate::testing::{Client, Socket, World};
+use crate::testing::{Client, Publisher, Socket, World, get};
 
 const BUDGET_BYTES: usize = 12 << 20;
 
@@ -506,4 +506,38 @@ fn turn_for_a_huge_message_outlasts_a_reconnect() {
     drop(uploads.remove(0));
     assert!(!gets_turn(&mut world, 0));
     assert!(gets_turn(&mut world, 1));
+}
+
+#[test]
+fn stored_blocks_are_evicted_while_a_checkpoint_waits_for_a_follower() {
+    let (mut world, queue) = mirrored(1);
+    world.body_bytes = 300_000;
+    let page_out = |world: &mut World| {
+        world.node(0).unwrap().limit_memory(0);
+        world.pump();
+        world.run_for(30);
+    };
+    let mut publisher = Publisher::connect(&world, 0, queue);
+    for number in 0..8 {
+        publisher.publish(&mut world, [number]);
+        world.run_for(100);
+        page_out(&mut world);
+    }
+    world.stall(0, 1, 1_900);
+    world.slow_disk(1, 1_900);
+    publisher.publish(&mut world, [8]);
+    page_out(&mut world);
+
+    for number in 0..8 {
+        let got = get(&mut world, 0, queue, None).or_else(|| {
+            world.run_for(50);
+            get(&mut world, 0, queue, None)
+        });
+        assert_eq!(got, Some((number, false)));
+        page_out(&mut world);
+    }
+    assert_eq!(publisher.answers().len(), 8, "the last publish is not committed");
+    let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+    let bytes = cell.queue.lock().log().block_memory();
+    assert!(bytes < 3 * world.body_bytes, "{bytes}");
 }
