@@ -200,7 +200,7 @@ impl QueueMemory {
             let is_available = peers.service(cell.id) == Service::Full;
             let _queue = cell.queue.lock();
             if let Some(driver) = cell.replica.lock().as_mut() {
-                driver.drop_retained_entries();
+                driver.drop_retained_entries(0);
                 if !is_available {
                     pinned += driver.replica().map_or(0, |replica| replica.log().op_bytes());
                 }

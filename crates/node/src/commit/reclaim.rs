@@ -52,8 +52,15 @@ impl Reclaimer {
         let mut has_obsolete = false;
         let mut sparse = Vec::new();
         let mut retiring_cost = 0;
+        let log_bytes_max = window.lock().bytes_max();
         for cell in self.state.queues().all() {
             let mut queue = cell.queue.lock();
+            // An idle replica gets no further checkpoint that would compact its log.
+            if cell.replica.is_present()
+                && let Some(driver) = cell.replica.lock().as_mut()
+            {
+                driver.drop_retained_entries(log_bytes_max);
+            }
             let survey = queue.log_mut().survey_disk();
             has_obsolete |= queue.log().n_obsolete_chunks() > 0;
             // Garbage is tolerated while it is cheaper than the checkpoint that would free it.

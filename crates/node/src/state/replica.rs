@@ -363,11 +363,11 @@ impl ReplicaDriver {
         self.log_memory.note_compaction(upto, self.log.log());
     }
 
-    /// Drops the entries that the last compaction kept for a snapshot. If that is still being
-    /// sent, its follower then needs a further, incremental one.
-    pub(crate) fn drop_retained_entries(&mut self) {
+    /// Drops the entries that the last compaction kept for a snapshot, if that has ended or the log
+    /// exceeds `bytes_max`. A follower that still lacks them needs a further, incremental one.
+    pub(crate) fn drop_retained_entries(&mut self, bytes_max: usize) {
         if let Some(upto) = self.log_memory.last_compaction() {
-            self.compact(upto, 0);
+            self.compact(upto, bytes_max);
         }
     }
 

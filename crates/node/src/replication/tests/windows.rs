@@ -14,7 +14,7 @@ use leveret_frontend::memory::{Admission, Charge, MemoryLimits, MemoryUse, Stall
 use leveret_protocol_amqp10::testing::{WIDE, login, sender};
 use leveret_protocol_amqp10::{Connection, Settings, Transport};
 
-use super::{mirrored, text, wait_in_sync};
+use super::{mirrored, publish, text, wait_in_sync};
 use crate::testing::amqp::Amqp;
 use crate::testing::{Client, Publisher, Socket, World, get};
 
@@ -540,4 +540,36 @@ fn stored_blocks_are_evicted_while_a_checkpoint_waits_for_a_follower() {
     let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
     let bytes = cell.queue.lock().log().block_memory();
     assert!(bytes < 3 * world.body_bytes, "{bytes}");
+}
+
+#[test]
+fn idle_leader_frees_the_entries_that_it_has_retained_for_a_snapshot() {
+    let (mut world, queue) = mirrored(3);
+    (world.reclaims, world.body_bytes) = (true, 10_000);
+    world.crash(2, 0);
+    world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
+    world.run_for(3_000);
+    let page_out = |world: &mut World| {
+        world.node(0).unwrap().limit_memory(0);
+        world.pump();
+        world.run_for(100);
+    };
+    let log_bytes = |world: &World| world.node(0).unwrap().memory().used_for(MemoryUse::Logs);
+    world.set_window(2_048);
+    publish(&mut world, queue, 0..100);
+    world.set_window(1 << 20);
+    world.start(2);
+    world.slow_disk(2, 5_000);
+    while world.node(0).unwrap().replicas().snapshots().bytes_in_flight() == 0 {
+        assert!(world.in_sync(queue).len() == 2, "no part was seen in flight");
+        world.run_for(1);
+    }
+    world.stall(2, 0, 1_500);
+    publish(&mut world, queue, 100..150);
+    page_out(&mut world);
+    world.run_for(1_000);
+    assert!(log_bytes(&world) >= 500_000);
+    wait_in_sync(&mut world, queue);
+    world.run_for(5_000);
+    assert!(log_bytes(&world) < 50_000, "{}", log_bytes(&world));
 }
