@@ -164,9 +164,9 @@ impl Maintenance {
                 NodeState::Draining => {
                     self.commit(ClusterCommand::Revive { node: me.node }).await?
                 }
-                NodeState::Stopped => self.unfence(me).await?,
-                // The controller unfences a node that was not draining.
-                NodeState::Up | NodeState::Fenced => break,
+                NodeState::Stopped if self.is_on() => self.unfence(me).await?,
+                // Otherwise a stopped node is shutting down. The controller unfences a fenced one.
+                NodeState::Up | NodeState::Fenced | NodeState::Stopped => break,
             }
         }
         membership::clear_departure(&self.data_dir)
