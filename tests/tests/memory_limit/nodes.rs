@@ -64,7 +64,8 @@ impl Nodes {
         let addresses: Vec<_> = (0..n_nodes).map(|_| [(); 3].map(|()| free_address())).collect();
         let processes = if n_nodes == 1 {
             let folder = Folder::new("memory-limit");
-            let add = |options: Options, (key, text): &(_, String)| options.set(*key, text);
+            let add =
+                |options: Options, (key, text): &(&'static str, String)| options.set(key, text);
             let broker = folder.broker(further.iter().fold(options(limit, addresses[0]), add))?;
             Processes::Standalone(Box::new(broker), folder)
         } else {

@@ -72,6 +72,6 @@ impl Topology {
 
     fn last_claim(&self, queue: &QueueMeta) -> Option<ClaimNumber> {
         let claim = self.vhost(&queue.vhost)?.claims.get(&queue.id).copied();
-        claim.or(queue.durable.then_some(ClaimNumber(queue.id.0)))
+        claim.or_else(|| queue.durable.then_some(ClaimNumber(queue.id.0)))
     }
 }
