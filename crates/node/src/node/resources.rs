@@ -57,10 +57,10 @@ impl<'a> Resources<'a> {
     }
 
     /// Limits the memory of all recent histories to the `watermark`. Once the process is beyond
-    /// that, which `resident` measures, they keep two thirds of it, so that the alarm can end.
+    /// that, which `resident` measures, they keep a third of it, so that the alarm can end.
     pub fn limit_histories(self, watermark: u64, resident: impl FnOnce() -> u64) {
         let exchanges = self.state.exchanges();
-        let reduced = watermark / 3 * 2;
+        let reduced = watermark / 3;
         let is_short = exchanges.history_bytes() as u64 > reduced && resident() > watermark;
         let limit = if is_short { reduced } else { watermark };
         exchanges.limit_histories(usize::try_from(limit).unwrap_or(usize::MAX));
