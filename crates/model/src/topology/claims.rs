@@ -65,7 +65,8 @@ impl Topology {
             let Some(queue) = self.queue_by_id(*id) else {
                 unreachable!("a claim ends with its queue")
             };
-            let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+            let vhost = Arc::clone(&queue.vhost);
+            let name = Arc::clone(&queue.name);
             QueueClaim { vhost, name, number: Some(*number) }.into()
         })
     }

@@ -56,7 +56,8 @@ impl ExchangeCell {
             history.shrink_to(history.bytes() / 4 * 3);
         });
         if !self.has_warned.swap(true, Ordering::Relaxed) {
-            let (vhost, exchange) = (&*self.name.0, &*self.name.1);
+            let vhost = &*self.name.0;
+            let exchange = &*self.name.1;
             warn!(vhost, exchange, "memory is short; evicting messages from a recent history");
         }
     }

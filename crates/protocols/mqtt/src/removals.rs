@@ -40,7 +40,8 @@ impl Removals {
     }
 
     pub(crate) fn delete(self, queue: &QueueMeta) -> Call {
-        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        let vhost = Arc::clone(&queue.vhost);
+        let name = Arc::clone(&queue.name);
         self.guard(queue.id, Command::DeleteQueue { vhost, name, id: Some(queue.id) })
     }
 

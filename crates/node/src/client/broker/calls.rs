@@ -308,7 +308,8 @@ impl NodeBroker<'_, '_> {
             return Some(Answer::Deleted(Err(error)));
         }
         let ClientServices { commands, deletions, origin, .. } = self.services;
-        let (queue, now) = (delete.queue.id, self.turn.now);
+        let queue = delete.queue.id;
+        let now = self.turn.now;
         let counts = if self.can_remove_now(queue, Removal::Delete(delete.only)) {
             deletions.decide_delete_if(&delete.queue, delete.leader_conditions())
         } else {

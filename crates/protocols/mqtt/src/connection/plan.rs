@@ -159,7 +159,9 @@ impl RequestPlan {
                 }
                 if batch.advance(answer.take(), cx)? {
                     // The claim is that of a successor, or the late one of a predecessor.
-                    if let Some(removal) = removal.take().filter(|_| batch.is_refused()) {
+                    if batch.is_refused()
+                        && let Some(removal) = removal.take()
+                    {
                         self.prepend(vec![Step::CatchUp, Step::Remove(removal)]);
                     }
                     self.awaited = None;
@@ -269,7 +271,7 @@ impl RequestPlan {
                     BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, Arc::clone(&name)))
                 };
                 // Another queue of that name lacks the session's messages and bindings.
-                let expected = session.queue().filter(|_| share.is_none());
+                let expected = if share.is_none() { session.queue() } else { None };
                 let queue = queue.filter(|queue| expected.is_none_or(|id| id == queue.id));
                 let queue = queue.ok_or_else(missing)?;
                 if share.is_none() {

@@ -213,7 +213,7 @@ impl RequestTable {
     pub(super) fn departed_removal(&self, number: u64) -> Option<Removal> {
         let inner = self.inner.lock();
         let request = &inner.open.get(&number)?.request;
-        request.kind.removal().filter(|_| request.handle.presence.has_left())
+        if request.handle.presence.has_left() { request.kind.removal() } else { None }
     }
 
     /// Records that a request is sent to `node`. Returns its wire message, if it is still open.
