@@ -197,6 +197,17 @@ impl ReplicaManager {
         state
     }
 
+    /// Returns [`Self::logged_producer_state`] for each producer of a queue that this node leads.
+    pub(crate) fn led_producer_states(
+        &self,
+        cell: &QueueCell,
+    ) -> Vec<(ProducerId, (Epoch, ProducerState))> {
+        let guard = cell.replica.lock();
+        let Some(driver) = guard.as_ref() else { return Vec::new() };
+        let producers = driver.led_producers(|_| true).into_iter();
+        producers.map(|producer| (producer, driver.producer_state(producer))).collect()
+    }
+
     /// Logs the end of a producer, so that the queue's replicas drop its deduplication state.
     pub(crate) fn end_logged_producer(
         &self,

@@ -183,7 +183,7 @@ impl ChangeHandler {
                 if self.peers.has_lost_home(&meta) && cell.queue.lock().log().last_op().is_none() {
                     self.stats.drops().record_lost_unmirrored_queue(&meta, now);
                 }
-                self.coordinator.queue_deleted(cell.id, &mut turn);
+                self.coordinator.queue_deleted(&cell, &mut turn);
                 let mut consumers = Vec::new();
                 self.closer.close(&cell, &meta, &mut turn, |queue| {
                     if self.events.is_listened() {

@@ -13,7 +13,7 @@ use super::table::ProxyTable;
 use crate::proposals::{Deletions, PeerAcks};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{Leads, NodeState, Peers, Turn, node_of_id};
+use crate::state::{Leads, NodeState, Peers, QueueCell, Turn, node_of_id};
 
 /// Applies leader changes, queue deletions and peer connection changes to both sides of the proxy.
 pub(crate) struct ProxyCoordinator {
@@ -112,11 +112,12 @@ impl ProxyCoordinator {
 
     /// Drops the leader's state of a deleted queue, and completes everything that waits in its
     /// proxy.
-    pub(crate) fn queue_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
+    pub(crate) fn queue_deleted(&self, cell: &QueueCell, turn: &mut Turn<'_>) {
         if self.peers.membership().is_none() {
             return;
         }
-        self.remote.producers().queue_deleted(queue);
+        let queue = cell.id;
+        self.remote.producers().queue_deleted(queue, self.replicas.led_producer_states(cell));
         self.leader.waiting().forget(queue);
         self.leader.roll_call().forget_consumers(queue);
         if let Some(proxy) = self.proxies.get(queue) {

@@ -279,9 +279,19 @@ impl ProducerTable {
     }
 
     /// Forgets the producers of a deleted queue, except for the numbers that it has taken.
-    pub(crate) fn queue_deleted(&self, queue: QueueId) {
+    ///
+    /// `logged` has the producers in its log. The table lacks those that have not published to this
+    /// leader yet.
+    pub(crate) fn queue_deleted(
+        &self,
+        queue: QueueId,
+        logged: Vec<(ProducerId, (Epoch, ProducerState))>,
+    ) {
         let mut deleted = self.deleted.lock();
         let mut table = self.progress.lock();
+        for (producer, log) in logged {
+            table.entry((queue, producer)).or_default().load_from_log(Some(log));
+        }
         for ((_, producer), progress) in table.extract_if(keys_of(queue), |_, _| true) {
             let accounted = accounted_of(&mut deleted, (queue, producer));
             let mut at = 1;
@@ -414,7 +424,7 @@ mod tests {
         table.admit(KEY, (0, 1, 3), None).unwrap();
         table.confirm(KEY, (1, 1), ConfirmOutcome::Accepted);
         table.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
-        table.queue_deleted(KEY.0);
+        table.queue_deleted(KEY.0, Vec::new());
         assert_eq!(table.admit_late(KEY, (1, 5)), 3, "the queue never had 2, 4 and 5");
         assert_eq!(table.admit_late(KEY, (1, 6)), 1);
     }

@@ -108,6 +108,24 @@ fn publishes_count_once_if_their_queue_is_deleted_while_its_leader_is_fenced() {
     assert_eq!([0, 1].map(|at| n_dropped(&world, at)), [5, 2]);
 }
 
+#[test]
+fn publishes_count_once_if_their_resend_reaches_a_new_leader_after_the_deletion() {
+    let (mut world, queue) = mirrored(6);
+    world.run_for(1_000);
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    world.stall(0, 1, 500);
+    world.stall(1, 2, 500);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(50);
+    world.move_leader(queue, 2);
+    world.run_for(100);
+    assert_eq!(world.leader(queue), Some(2));
+    assert_eq!(publisher.answers(), []);
+    delete_main(&mut world);
+    world.run_for(1_000);
+    assert_eq!([0, 1, 2].map(|at| n_dropped(&world, at)), [0, 0, 5]);
+}
+
 fn n_dropped(world: &World, at: usize) -> u64 {
     let history = world.node(at).unwrap().stats().drops().history.lock();
     let own = history.iter().filter(|(it, _)| it.site == DropSite::Queue("main".into()));
