@@ -43,6 +43,8 @@ pub(crate) struct Producer {
     bytes: usize,
     /// How many of the retained blocks were sent to the current leader.
     n_sent: usize,
+    /// The first number that was never sent to any leader.
+    first_never_sent: u64,
     /// Whether the connection has closed.
     pub(crate) ended: bool,
     /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
@@ -96,6 +98,7 @@ impl Producer {
             sent: VecDeque::new(),
             bytes: 0,
             n_sent: 0,
+            first_never_sent: 1,
             ended: false,
             n_dropped: 0,
             refused: DroppedRuns::default(),
@@ -163,6 +166,7 @@ impl Producer {
         while runs.is_empty() {
             let Some(sent) = self.sent.get(self.n_sent) else { break };
             self.n_sent += 1;
+            self.first_never_sent = self.first_never_sent.max(sent.end());
             let mut at = sent.first;
             while at < sent.end() {
                 let (end, open) = self.open.leading_run(at..sent.end());
@@ -319,7 +323,15 @@ impl Producer {
 
     /// Returns how many unconfirmed messages have not been sent to the current leader.
     pub(super) fn n_unsent(&self) -> u64 {
-        let first = self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first);
+        self.n_open_from(self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first))
+    }
+
+    /// Returns how many unconfirmed messages no leader can have.
+    pub(super) fn n_never_sent(&self) -> u64 {
+        self.n_open_from(self.first_never_sent)
+    }
+
+    fn n_open_from(&self, first: u64) -> u64 {
         self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
     }
 

@@ -106,15 +106,10 @@ impl OriginFailover {
             let mut state = proxy.state.lock();
             let state = &mut *state;
             let before = std::mem::replace(&mut state.followed, Followed::Synced(route)).leader();
-            // Without a leader, the sent publishes stay those of the last one, which counts them if
-            // the queue is deleted. The next leader causes another resync.
-            let resends = leads != Leads::Nobody;
             let mut producers: Vec<_> = state.producers.iter_mut().collect();
             producers.sort_by_key(|(connection, _)| **connection);
             for (connection, producer) in producers {
-                if resends {
-                    producer.rewind();
-                }
+                producer.rewind();
                 if producer.has_more() && !state.waiting.contains(connection) {
                     state.waiting.push_back(*connection);
                 }

@@ -607,18 +607,18 @@ impl Requester {
         self.answer_all_deleted(proxy.id, turn);
         self.proxies.remove(proxy.id);
         let mut confirms = Vec::new();
-        let mut n_unsent = 0;
+        let mut n_never_sent = 0;
         let consumers = {
             let mut state = proxy.state.lock();
             for producer in state.producers.values_mut() {
-                n_unsent += producer.n_unsent();
+                n_never_sent += producer.n_never_sent();
                 producer.confirm_all(proxy.id, &mut confirms);
             }
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        // The leader records the publishes that it has received.
-        self.state.record_drop_in(proxy.id, DropCause::QueueDeleted, n_unsent, turn);
+        // The leader records the publishes that it has, which may include any that await a resend.
+        self.state.record_drop_in(proxy.id, DropCause::QueueDeleted, n_never_sent, turn);
         let why = Unstored { queue: proxy.id, cause: UnstoredCause::Deleted };
         self.state.confirm_publishers(confirms, Some(why), turn);
         consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));

@@ -126,6 +126,25 @@ fn publishes_count_once_if_their_resend_reaches_a_new_leader_after_the_deletion(
     assert_eq!([0, 1, 2].map(|at| n_dropped(&world, at)), [0, 0, 5]);
 }
 
+#[test]
+fn publishes_count_once_if_their_queue_is_deleted_before_their_resend() {
+    let (mut world, queue) = mirrored(7);
+    world.run_for(1_000);
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    world.stall(0, 1, 500);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(50);
+    world.cut(1, 2);
+    world.move_leader(queue, 2);
+    world.run_for(100);
+    assert_eq!(world.leader(queue), Some(2));
+    publisher.publish(&mut world, 5..7);
+    assert_eq!(publisher.answers(), []);
+    delete_main(&mut world);
+    world.run_for(1_000);
+    assert_eq!([0, 1, 2].map(|at| n_dropped(&world, at)), [0, 2, 5]);
+}
+
 fn n_dropped(world: &World, at: usize) -> u64 {
     let history = world.node(at).unwrap().stats().drops().history.lock();
     let own = history.iter().filter(|(it, _)| it.site == DropSite::Queue("main".into()));
