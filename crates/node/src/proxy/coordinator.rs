@@ -81,7 +81,8 @@ impl ProxyCoordinator {
             for node in self.leader.roll_call().forget_consumers(*queue) {
                 self.leader.waiting().add(*queue, node);
             }
-            if !self.has_only_replica(*queue) {
+            // A deletion ends the assignment first, and `queue_deleted` needs the producers.
+            if !self.state.is_deleted(*queue) && !self.has_only_replica(*queue) {
                 self.remote.producers().forget_producers(*queue);
             }
             self.state.finish(&mut turn);

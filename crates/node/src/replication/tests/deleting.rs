@@ -145,6 +145,25 @@ fn publishes_count_once_if_their_queue_is_deleted_before_their_resend() {
     assert_eq!([0, 1, 2].map(|at| n_dropped(&world, at)), [0, 2, 5]);
 }
 
+#[test]
+fn publishes_count_once_if_their_resend_reaches_an_unreplicated_queue_after_the_deletion() {
+    let mut world = World::new(3, 8);
+    let queue = world.declare(0, "main");
+    world.run_for(1_000);
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    world.stall(0, 1, 100);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(50);
+    world.stall(1, 0, 1_000);
+    world.cut(0, 1);
+    world.heal_between(0, 1);
+    world.run_for(500);
+    assert_eq!(publisher.answers(), []);
+    delete_main(&mut world);
+    world.run_for(1_000);
+    assert_eq!([0, 1].map(|at| n_dropped(&world, at)), [5, 0]);
+}
+
 fn n_dropped(world: &World, at: usize) -> u64 {
     let history = world.node(at).unwrap().stats().drops().history.lock();
     let own = history.iter().filter(|(it, _)| it.site == DropSite::Queue("main".into()));

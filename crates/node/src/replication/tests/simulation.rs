@@ -166,6 +166,13 @@ fn deletion_counts_unsent_and_resent_publishes_once() {
 }
 
 #[test]
+fn resend_that_reaches_an_expired_queue_is_not_counted_again() {
+    let case = "1798976002487:DeduplicationExchange,ExclusiveQueue,ExpiresUnused,GiveUp,\
+                MirroredChangingQueue,PartialPartition,StallConnection:7,8,11,12,16,30";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn leader_that_misses_its_move_and_the_deletion_may_count_the_messages_too() {
     let case = "1798972020322:DeduplicationExchange,Delete,ExclusiveQueue,MirroredTwoQueue,Purge,\
                 QuorumQueue,RaftSnapshots,Shutdown:1,5,6";
