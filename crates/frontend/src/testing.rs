@@ -285,8 +285,7 @@ impl FakeNode {
         if fx.delete.is_some()
             && let Some(meta) = self.topology.queue_by_id(id).cloned()
         {
-            let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
-            let deleted = self.apply(&Command::DeleteQueue { vhost, name, id: Some(id) });
+            let deleted = self.apply(&meta.delete_command());
             debug_assert!(deleted.is_ok(), "{deleted:?}");
         }
     }
@@ -544,8 +543,7 @@ impl FakeNode {
         if if_unused && counts.consumers > 0 {
             return Err(BrokerError::InUse(resource()));
         }
-        let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
-        let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
+        let command = queue.delete_command();
         match unclaimed_since {
             Some(since) => self.apply_command(&Unclaimed { queue: queue.id, since }.guard(command)),
             None => self.apply(&command),

@@ -18,9 +18,7 @@ use self::isr::IsrProposals;
 use crate::state::NodeState;
 
 pub(crate) use self::acks::PeerAcks;
-pub(crate) use self::deletions::{
-    Deletions, check_delete, delete_command, delete_counts, may_delete,
-};
+pub(crate) use self::deletions::{Deletions, check_delete, delete_counts, may_delete};
 
 /// The node's only way to propose commands to Raft.
 pub(crate) struct MetadataProposer {

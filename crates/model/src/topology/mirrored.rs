@@ -41,7 +41,7 @@ impl QueueMeta {
         let vhost = Arc::clone(&self.vhost);
         match names::delayed_exchange_of(&self.name) {
             Some(name) => Command::DeleteExchange { vhost, name: name.into(), if_unused: false },
-            None => Command::DeleteQueue { vhost, name: Arc::clone(&self.name), id: Some(self.id) },
+            None => self.delete_command(),
         }
     }
 }

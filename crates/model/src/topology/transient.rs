@@ -105,9 +105,7 @@ impl Applied {
                     out.push(declare(queue));
                 }
                 Change::QueueRemoved(queue) if !queue.durable && own(queue) => {
-                    let vhost = queue.vhost.clone();
-                    let name = queue.name.clone();
-                    out.push(Command::DeleteQueue { vhost, name, id: Some(queue.id) });
+                    out.push(queue.delete_command());
                 }
                 _ => {}
             }

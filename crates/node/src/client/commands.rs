@@ -18,7 +18,7 @@ use leveret_frontend::{Answer, Counts, Declared};
 
 use crate::executor::QueueExecutor;
 use crate::metadata::MetadataApplier;
-use crate::proposals::{MetadataProposer, PeerAcks, check_delete, delete_command};
+use crate::proposals::{MetadataProposer, PeerAcks, check_delete};
 use crate::proxy::{OriginProxy, PendingRequest, ProxyCoordinator, RequestKind};
 use crate::state::{
     ConnectionHandle, NodeState, Peers, QueueCell, RequestFence, Retry, Turn, declare_counts,
@@ -41,7 +41,7 @@ impl QueueDelete {
     }
 
     fn command(&self) -> TopologyCommand {
-        let command = delete_command(&self.queue);
+        let command = self.queue.delete_command();
         match self.unclaimed_since {
             Some(since) => Unclaimed { queue: self.queue.id, since }.guard(command),
             None => command.into(),

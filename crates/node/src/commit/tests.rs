@@ -36,7 +36,6 @@ use leveret_store::{MemoryStore, MessageStore, StoreId};
 use super::group::SealedGroup;
 use super::scan::RecoveryError;
 use crate::node::{Node, NodeConfig};
-use crate::proposals::delete_command;
 use crate::state::{Endpoints, Mail, QueueCell, Turn};
 
 const NOW: Timestamp = Timestamp(1_000_000);
@@ -631,7 +630,7 @@ fn deleting_a_queue_drops_its_slot() {
     bench.publish(numbers(0..100), true);
     bench.commit();
     let meta = bench.node.state().queue_meta(bench.main.id).unwrap();
-    bench.node.propose(delete_command(&meta), NOW, Box::new(|_| {})).unwrap().unwrap();
+    bench.node.propose(meta.delete_command(), NOW, Box::new(|_| {})).unwrap().unwrap();
     bench.commit();
     let mut slots = 0;
     bench.store.crash(0).checkpoints(&mut |_, _| slots += 1).unwrap();

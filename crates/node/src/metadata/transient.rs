@@ -29,7 +29,7 @@ use self::gossip::Gossip;
 use self::registry::{Member, Registry};
 use self::transfers::Transfers;
 use super::changes::ChangeHandler;
-use crate::proposals::{Deletions, PeerAcks, delete_command};
+use crate::proposals::{Deletions, PeerAcks};
 use crate::proxy::ProxyCoordinator;
 use crate::state::{AT_ONCE, Armed, Leads, Membership, NodeState, Peers, Timer, is_created_by};
 
@@ -298,7 +298,7 @@ impl RegistryUpdate<'_> {
             Change::QueueAdded(queue) if self.owns(queue) => {
                 Some(Command::DeclareQueue(queue.declaration()))
             }
-            Change::QueueRemoved(queue) if self.owns(queue) => Some(delete_command(queue)),
+            Change::QueueRemoved(queue) if self.owns(queue) => Some(queue.delete_command()),
             _ => None,
         });
         self.sync.send_legacy_commands(&commands.collect::<Vec<_>>());

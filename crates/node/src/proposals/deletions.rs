@@ -59,7 +59,7 @@ impl Deletions {
     pub(crate) fn mark_deleting(&self, deletion: Deletion) -> Option<Command> {
         let mut topology = self.state.topology().write();
         let meta = topology.queue_by_id(deletion.queue)?;
-        let bare = delete_command(meta);
+        let bare = meta.delete_command();
         let is_committed = topology.is_committed(meta.id);
         let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
         if self.peers.metadata().supersedes(&guarded) {
@@ -120,7 +120,7 @@ impl Deletions {
             (delete_counts(&queue, conditions), is_decided)
         };
         if is_decided {
-            self.state.topology().write().mark_queue_deleting(meta.id, delete_command(meta));
+            self.state.topology().write().mark_queue_deleting(meta.id, meta.delete_command());
         }
         counts
     }
@@ -176,13 +176,4 @@ pub(crate) fn delete_counts(queue: &Queue, conditions: DeleteConditions) -> Coun
     let n_delayed = if conditions.if_empty { queue.log().n_delayed_retries() } else { 0 };
     let counts = queue.counts();
     Counts { ready: counts.ready + n_delayed, consumers: counts.consumers }
-}
-
-/// Returns the command that deletes exactly this queue, and no later one of the same name.
-pub(crate) fn delete_command(queue: &QueueMeta) -> Command {
-    Command::DeleteQueue {
-        vhost: Arc::clone(&queue.vhost),
-        name: Arc::clone(&queue.name),
-        id: Some(queue.id),
-    }
 }

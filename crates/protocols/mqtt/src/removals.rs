@@ -40,9 +40,7 @@ impl Removals {
     }
 
     pub(crate) fn delete(self, queue: &QueueMeta) -> Call {
-        let vhost = Arc::clone(&queue.vhost);
-        let name = Arc::clone(&queue.name);
-        self.guard(queue.id, Command::DeleteQueue { vhost, name, id: Some(queue.id) })
+        self.guard(queue.id, queue.delete_command())
     }
 
     pub(crate) fn delete_if_unused(self, queue: Arc<QueueMeta>) -> Call {

@@ -280,9 +280,7 @@ impl Planner<'_> {
             let owner = queue.name.strip_suffix(DEAD_LETTERS).unwrap_or(&queue.name);
             let owner = self.vhost.queue(owner).filter(|owner| is_service_bus(owner));
             if !owner.is_some_and(|owner| read::is_complete(owner)) {
-                let vhost = Arc::clone(&queue.vhost);
-                let name = Arc::clone(&queue.name);
-                self.push(&mut plan, Command::DeleteQueue { vhost, name, id: Some(queue.id) });
+                self.push(&mut plan, queue.delete_command());
             }
         }
         plan
@@ -390,9 +388,7 @@ impl Planner<'_> {
         let letters = self.vhost.queue(&dead_letter_queue(&queue.name)).map(|it| &**it);
         for queue in letters.filter(|it| is_service_bus(it)).into_iter().chain([queue]) {
             plan.need(Permission::Configure, ResourceKind::Queue, &queue.name);
-            let vhost = Arc::clone(&queue.vhost);
-            let name = Arc::clone(&queue.name);
-            self.push(plan, Command::DeleteQueue { vhost, name, id: Some(queue.id) });
+            self.push(plan, queue.delete_command());
         }
     }
 

@@ -107,9 +107,7 @@ impl Proposals {
         if only.if_empty && counts.ready > 0 {
             return Err(BrokerError::NotEmpty(queue.resource()));
         }
-        let vhost = queue.vhost.clone();
-        let name = queue.name.clone();
-        let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
+        let command = queue.delete_command();
         let node = Arc::clone(&self.node);
         let clock = Arc::clone(&self.clock);
         let on_error = move || {

@@ -148,11 +148,7 @@ impl Registry {
                         "deleting a non-durable queue: another node has taken or deleted its name"
                     );
                 }
-                Some(Command::DeleteQueue {
-                    vhost: Arc::clone(vhost),
-                    name: Arc::clone(name),
-                    id: Some(queue.id),
-                })
+                Some(queue.delete_command())
             }
         }
     }

@@ -18,7 +18,6 @@ use leveret_api::{
     MqttClient, MqttClientPage, MqttClientParameters, MqttConnection, MqttSubscription, MqttWill,
 };
 use leveret_model::auth::Resource;
-use leveret_model::command::Command;
 use leveret_model::view::session_store::{StoredSession, Subscription};
 use leveret_model::{BrokerError, Permission, QueueMeta};
 use serde::{Deserialize, Serialize};
@@ -101,9 +100,7 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     store.end_session(&client.id);
     synchronise(&*store).await?;
     for queue in client.queues.iter().filter(|queue| queue.exclusive_owner.is_none()) {
-        let vhost = Arc::clone(&queue.vhost);
-        let name = Arc::clone(&queue.name);
-        match app.propose(caller, Command::DeleteQueue { vhost, name, id: Some(queue.id) }).await {
+        match app.propose(caller, queue.delete_command()).await {
             Ok(_) | Err(BrokerError::NotFound(_)) => {}
             Err(error) => return Err(error.into()),
         }
