@@ -59,17 +59,8 @@ impl MetadataProposer {
         let strict = strict.and_then(|basic| self.state.topology().read().strict_declare(basic));
         let command = strict.map_or(command, TopologyCommand::from);
         let level = self.state.peers().feature_level();
-        if level < FeatureLevel::V3
-            && let Some(feature) = command.level_3_feature()
-        {
-            let text = format!("{feature} needs feature level 3");
-            return Some(Err(BrokerError::Validation(text.into())));
-        }
-        if level < FeatureLevel::V4
-            && let Some(feature) = command.level_4_feature()
-        {
-            let text = format!("{feature} needs feature level 4");
-            return Some(Err(BrokerError::Validation(text.into())));
+        if let Err(error) = level.check_command(&command) {
+            return Some(Err(error));
         }
         if let Err(error) = command.parts().try_for_each(|part| self.rehearse(&part)) {
             return Some(Err(error));

@@ -35,19 +35,8 @@ impl StoredChange {
         if level < FeatureLevel::V3 && matches!(command, LogCommand::Room(_)) {
             return Err(room_needs_level_3());
         }
-        if let LogCommand::Topology(command) = &command
-            && level < FeatureLevel::V3
-            && let Some(feature) = command.level_3_feature()
-        {
-            let text = format!("{feature} needs feature level 3");
-            return Err(BrokerError::Validation(text.into()));
-        }
-        if let LogCommand::Topology(command) = &command
-            && level < FeatureLevel::V4
-            && let Some(feature) = command.level_4_feature()
-        {
-            let text = format!("{feature} needs feature level 4");
-            return Err(BrokerError::Validation(text.into()));
+        if let LogCommand::Topology(command) = &command {
+            level.check_command(command)?;
         }
         if !has_older_forms(level) && !matches!(command, LogCommand::Cluster(_)) {
             return Ok(Self::Current(command));

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use leveret_model::{BrokerError, TopologyCommand};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterReply, Metadata, MetadataChanges, MetadataError};
@@ -35,6 +36,25 @@ impl FeatureLevel {
     pub const V4: Self = Self(4);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Self::V4;
+
+    /// Refuses a command that needs level 3 or a later one, if that is above this level.
+    ///
+    /// # Errors
+    /// [`BrokerError::Validation`], which names the feature and its level.
+    #[doc(hidden)]
+    pub fn check_command(self, command: &TopologyCommand) -> Result<(), BrokerError> {
+        let features =
+            [(Self::V3, command.level_3_feature()), (Self::V4, command.level_4_feature())];
+        for (needed, feature) in features {
+            if self < needed
+                && let Some(feature) = feature
+            {
+                let text = format!("{feature} needs feature level {needed}");
+                return Err(BrokerError::Validation(text.into()));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl fmt::Display for FeatureLevel {
