@@ -29,10 +29,6 @@ impl CallBatch {
         Self::new(specs.into_iter().map(|spec| Call::Command(Command::Bind(spec))))
     }
 
-    pub(super) fn unbinding(specs: impl IntoIterator<Item = BindingSpec>) -> Self {
-        Self::new(specs.into_iter().map(|spec| Call::Command(Command::Unbind(spec))))
-    }
-
     pub(super) fn tentative(self) -> Self {
         Self { is_tentative: true, ..self }
     }

@@ -13,7 +13,7 @@ use leveret_model::{
 
 use super::binding::{OPTIONS, is_foreign, options_of, options_table};
 use super::call_batch::CallBatch;
-use super::plan::{Parts, RequestPlan, Step};
+use super::plan::{Parts, Removal, RequestPlan, Step};
 use super::subscribe;
 use super::subscriptions::Subscriptions;
 use crate::codec::Options;
@@ -120,13 +120,18 @@ impl Qos0Queue {
         let Self { queue, old, new, is_unbound } = self;
         // Its messages are granted because this name, taken as a filter, explains none of them.
         let filter = Arc::clone(&queue.name);
+        let id = queue.id;
+        // This needs no claim: however late, it spares messages, consumers and a later queue.
         if is_unbound {
             plan.push(Step::Call(Call::DeleteQueue { queue, if_unused: true, if_empty: true }));
         }
         let options = Options { qos: 0, ..options_of(&Table::new()) };
         plan.push(Step::Drain(Arc::new(Share { filter, options })));
-        plan.push(Step::Batch(CallBatch::binding(new)));
-        plan.push(Step::Batch(CallBatch::unbinding(old)));
+        if !old.is_empty() {
+            plan.push(Step::CatchUp);
+            plan.push(Step::Batch(CallBatch::binding(new)));
+            plan.push(Step::Remove(Removal::ImportedBindings(id, old)));
+        }
     }
 }
 

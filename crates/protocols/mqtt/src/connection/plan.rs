@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{Answer, Output};
-use leveret_model::{BindingSpec, BrokerError, Command, QueueMeta, ResourceName, Timestamp};
+use leveret_model::{
+    BindingSpec, BrokerError, Command, QueueId, QueueMeta, ResourceName, Timestamp,
+};
 use tracing::warn;
 
 use super::call_batch::CallBatch;
@@ -59,6 +61,8 @@ pub(super) enum Step {
 pub(super) enum Removal {
     /// Bindings of the session's queue.
     Bindings(Vec<BindingSpec>),
+    /// Bindings of its imported QoS 0 queue.
+    ImportedBindings(QueueId, Vec<BindingSpec>),
     /// A queue of the previous session.
     Queue(Arc<QueueMeta>),
 }
@@ -326,6 +330,9 @@ impl RequestPlan {
         };
         match removal {
             Removal::Bindings(specs) => specs.iter().map(unbind).collect(),
+            Removal::ImportedBindings(queue, specs) => {
+                specs.iter().map(|spec| self.removals.unbind(*queue, spec.clone())).collect()
+            }
             Removal::Queue(queue) => vec![self.removals.delete(queue)],
         }
     }

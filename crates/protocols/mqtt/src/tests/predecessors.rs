@@ -221,6 +221,25 @@ fn stalled_unbind_of_a_clean_session_spares_the_next_queue_of_its_name() {
 }
 
 #[test]
+fn stalled_unbind_of_an_imported_queue_spares_the_next_import() {
+    const QOS0: &str = "mqtt-subscription-aqos0";
+    let mut world = cluster_node();
+    world.import(QOS0, 86_400_000, &["t"]);
+    world.clean("b");
+    let first = world.open();
+    stall(&mut world, |world| world.send(first, &connect_packet("a", 0, PERSISTENT, &[])));
+    // The unbind follows the bind to the session's own queue.
+    while world.n_bindings_to(QUEUE) == 0 {
+        world.node.answer_calls(1);
+        stall(&mut world, |world| world.send(first, &[]));
+    }
+    world.clean("a");
+    world.import(QOS0, 86_400_000, &["t"]);
+    end_stall(&mut world);
+    assert_eq!(world.n_bindings_to(QOS0), 1);
+}
+
+#[test]
 fn stalled_clean_start_spares_the_queue_of_a_successor() {
     let mut world = cluster_node();
     let first = world.resume("a").0;
