@@ -112,13 +112,14 @@ impl RegistryUpdate<'_> {
 
     /// Records a command that a client of this node has applied to the routing table.
     pub(crate) fn local(&mut self, command: &TopologyCommand, applied: &Applied) {
+        let is_conditional = matches!(command, TopologyCommand::IfUnclaimed { .. });
         let Some(command) = command.basic() else {
             // The pause of a transient queue concerns only the queue's node.
             let is_local = applied.changes.is_empty() || command.pause_spec().is_some();
             assert!(is_local, "only a basic command can change the transient topology");
             return;
         };
-        self.state.registry.record_local(self.topology, command, applied);
+        self.state.registry.record_local(self.topology, command, is_conditional, applied);
         if !self.state.registry.is_replicated() {
             let mut commands = applied.peer_commands(command, |queue| self.owns(queue));
             if let (Command::Bind(spec), true) = (command.inner(), commands.is_empty())

@@ -72,6 +72,38 @@ fn claim_refuses_a_removal_that_is_on_its_way_but_not_a_later_one() {
 }
 
 #[test]
+fn late_unbind_from_a_transient_exchange_spares_a_bind_that_follows_a_claim() {
+    for auto_delete in [false, true] {
+        let (mut world, queue) = bound_queue(0);
+        let exchange = ExchangeDeclare { auto_delete, ..transient_exchange("x") };
+        apply(&mut world, 0, Command::DeclareExchange(exchange));
+        let spec = binding("x", "q", "k");
+        apply(&mut world, 0, Command::Bind(spec.clone()));
+        let unbind = |world: &World| {
+            let condition = Unclaimed { queue, since: next_claim(world) };
+            Call::Propose(Box::new(condition.guard(Command::Unbind(spec.clone()))))
+        };
+        let routes = |world: &World| [0, 1, 2].map(|on| route(world, on, "x", "k"));
+
+        // The bind reaches the late node before the claim does.
+        let mut late = client(&world, LATE);
+        let early_unbind = unbind(&world);
+        world.set_raft_partitioned(LATE, true);
+        assert_eq!(error_of(claim(&mut world)), None);
+        apply(&mut world, 2, Command::Bind(spec.clone()));
+        request(&mut world, &mut late, early_unbind);
+        assert_eq!(routes(&world), [[queue]; 3]);
+        world.set_raft_partitioned(LATE, false);
+        world.run_for(APPLIED_WITHIN_MS);
+        assert_eq!(routes(&world), [[queue]; 3]);
+
+        let later_unbind = unbind(&world);
+        assert_eq!(error_of(request(&mut world, &mut late, later_unbind)), None);
+        assert_eq!(routes(&world), [[]; 3]);
+    }
+}
+
+#[test]
 fn claim_reaches_a_node_through_a_snapshot_or_a_restart() {
     let (mut world, queue) = bound_queue(0);
     for restarts in [false, false, true] {

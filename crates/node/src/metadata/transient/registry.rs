@@ -292,10 +292,12 @@ impl Registry {
     }
 
     /// Records a command of a client of this node, which was applied to the routing table at once.
+    /// `is_conditional` means that a claim to its queue would have refused it.
     pub(super) fn record_local(
         &mut self,
         topology: &Topology,
         command: &Command,
+        is_conditional: bool,
         applied: &Applied,
     ) {
         let command = command.inner();
@@ -307,7 +309,7 @@ impl Registry {
                     self.add_queue(queue);
                 }
                 Change::QueueRemoved(queue) => self.retract_queue(queue),
-                Change::BindingRemoved(spec) => self.retract_key(&Key::binding(spec)),
+                Change::BindingRemoved(spec) => self.retract_binding(spec, is_conditional),
                 Change::ExchangeAdded(exchange) => {
                     // Bindings of an earlier exchange of this name are not inherited.
                     let key = Key::exchange(&exchange.vhost, &exchange.name);
@@ -323,7 +325,7 @@ impl Registry {
                 self.retract_current(tags(self.set.at(&Key::binding(spec))));
                 self.add_binding(topology, spec);
             }
-            (Command::Unbind(spec), _) => self.retract_key(&Key::binding(spec)),
+            (Command::Unbind(spec), _) => self.retract_binding(spec, is_conditional),
             _ => {}
         }
         for change in &applied.changes {
@@ -461,6 +463,18 @@ impl Registry {
             self.set.retract(all);
         }
         self.set.dirty.insert(key);
+    }
+
+    /// A conditional removal spares the entries that are ahead of this node, because they may follow
+    /// a claim that it has yet to apply. Their binding is then installed again.
+    fn retract_binding(&mut self, spec: &BindingSpec, is_conditional: bool) {
+        let key = Key::binding(spec);
+        if is_conditional {
+            self.retract_current(tags(self.set.at(&key)));
+            self.set.dirty.insert(key);
+        } else {
+            self.retract_key(&key);
+        }
     }
 
     fn retract_key(&mut self, key: &Key) {
