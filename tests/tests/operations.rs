@@ -107,6 +107,24 @@ fn drain_moves_leaders_and_revive_returns_the_node_to_service() {
     assert!(is_led_by_first("after"));
 }
 
+/// Sends a drain or a revival without waiting for its response.
+fn send_maintenance(node: &Node, method: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(node.broker().management()).unwrap();
+    let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
+    write!(socket, "{method} /api/leveret/maintenance HTTP/1.1\r\n{login}\r\n\r\n").unwrap();
+    socket
+}
+
+/// Reads the response to a revival, and repeats one that has failed.
+fn finish_revival(node: &Node, socket: &TcpStream) {
+    let mut response = String::new();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    BufReader::new(socket).read_line(&mut response).unwrap();
+    if !response.contains("204") {
+        eventually("a revival", TIMEOUT, || node.ctl(&["revive"]).status.success().then_some(()));
+    }
+}
+
 #[test]
 fn revive_that_meets_the_end_of_a_pause_returns_the_node_to_service_or_fails() {
     // The peer connections time out first, so the fence does not wait in a socket buffer.
@@ -121,24 +139,37 @@ fn revive_that_meets_the_end_of_a_pause_returns_the_node_to_service_or_fails() {
     });
     // The node reads the request before its peers tell it of the fence.
     nodes[..2].iter().for_each(|node| node.broker().signal(Signal::STOP));
-    let mut socket = TcpStream::connect(drained.broker().management()).unwrap();
-    let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
-    write!(socket, "DELETE /api/leveret/maintenance HTTP/1.1\r\n{login}\r\n\r\n").unwrap();
+    let revival = send_maintenance(drained, "DELETE");
     drained.broker().signal(Signal::CONT);
     leveret_tests::pause(Duration::from_millis(200));
     nodes[..2].iter().for_each(|node| node.broker().signal(Signal::CONT));
-    let mut response = String::new();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    BufReader::new(&socket).read_line(&mut response).unwrap();
-    if !response.contains("204") {
-        eventually("a revival", TIMEOUT, || {
-            drained.ctl(&["revive"]).status.success().then_some(())
-        });
-    }
+    finish_revival(drained, &revival);
     eventually("the node is in service", TIMEOUT, || {
         (status(drained, "/api/health/checks/is-in-service") == 200).then_some(())
     });
     Client::connect(drained.broker()).close();
+}
+
+#[test]
+fn drain_that_was_given_up_does_not_follow_a_revival() {
+    let Some(nodes) = cluster() else { return };
+    let leader = nodes[0].leader(3);
+    let (drained, peers): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| it.number == leader);
+    let drained = drained[0];
+    // The drain's entry is in the leader's log, and is committed when the peers continue.
+    peers.iter().for_each(|node| node.broker().signal(Signal::STOP));
+    let drain = send_maintenance(drained, "PUT");
+    leveret_tests::pause(Duration::from_millis(250));
+    let revival = send_maintenance(drained, "DELETE");
+    // A request without a client ends once the node's lease is late.
+    drop(drain);
+    leveret_tests::pause(Duration::from_secs(2));
+    peers.iter().for_each(|node| node.broker().signal(Signal::CONT));
+    finish_revival(drained, &revival);
+
+    drained.declare("after");
+    let shown = drained.http().get(&format!("/api/nodes/{}", drained.name()));
+    assert_eq!(shown["being_drained"], false);
 }
 
 #[test]

@@ -60,7 +60,15 @@ pub(crate) struct Maintenance {
     /// Suspended exactly while the mode is on.
     listeners: Arc<ListenerSwitch>,
     /// Held while commands are proposed, so that a step cannot undo a revival.
-    proposing: Mutex<()>,
+    proposing: Mutex<Proposed>,
+}
+
+/// What this node has proposed for itself.
+#[derive(Default)]
+struct Proposed {
+    /// Whether a `Drain` has timed out or was given up. It can be applied until a later proposal of
+    /// this node has been.
+    has_open_drain: bool,
 }
 
 impl Maintenance {
@@ -153,16 +161,18 @@ impl Maintenance {
 
     /// Turns the mode off, and waits until clients can connect.
     pub(crate) async fn revive(&self) -> Result<(), ReplicaChangeError> {
-        let _proposing = self.proposing.lock().await;
+        let mut proposed = self.proposing.lock().await;
         // After a pause, this node may learn only from a commit that it has been fenced.
-        while let Some((me, state)) = self.own_state() {
+        while let Some((me, applied)) = self.own_state() {
+            let state = if proposed.has_open_drain { NodeState::Draining } else { applied };
             match state {
                 NodeState::Draining if self.node.feature_level() < FeatureLevel::V1 => {
                     let reason = "at feature level 0 only a restart ends maintenance mode";
                     return Err(ReplicaChangeError::Refused(reason.to_owned()));
                 }
                 NodeState::Draining => {
-                    self.commit(ClusterCommand::Revive { node: me.node }).await?
+                    self.commit(ClusterCommand::Revive { node: me.node }).await?;
+                    proposed.has_open_drain = false;
                 }
                 NodeState::Stopped if self.is_on() => self.unfence(me).await?,
                 // Otherwise a stopped node is shutting down. The controller unfences a fenced one.
@@ -206,13 +216,13 @@ impl Maintenance {
 
     /// Takes one step towards leading nothing. Returns whether no step is left.
     async fn move_leaders(&self) -> Result<bool, ReplicaChangeError> {
-        let _proposing = self.proposing.lock().await;
+        let mut proposed = self.proposing.lock().await;
         let Some((me, state)) = self.own_state() else { return Ok(true) };
         if !self.is_on() {
             return Ok(true);
         }
         match state {
-            NodeState::Up => self.commit(ClusterCommand::Drain { node: me.node }).await?,
+            NodeState::Up => self.commit_drain(me.node, &mut proposed).await?,
             NodeState::Draining => {
                 let commands = self.node.with_metadata(|metadata| transfers(metadata, me.node));
                 if commands.is_empty() {
@@ -232,6 +242,24 @@ impl Maintenance {
             NodeState::Fenced => self.require_majority()?,
         }
         Ok(false)
+    }
+
+    /// Drains this node without turning the mode on, as the first step of leaving the cluster.
+    pub(super) async fn drain_to_leave(&self, me: NodeId) -> Result<(), ReplicaChangeError> {
+        self.commit_drain(me, &mut *self.proposing.lock().await).await
+    }
+
+    async fn commit_drain(
+        &self,
+        me: NodeId,
+        proposed: &mut Proposed,
+    ) -> Result<(), ReplicaChangeError> {
+        self.require_majority()?;
+        proposed.has_open_drain = true;
+        propose(&self.node, &self.consensus, ClusterCommand::Drain { node: me }, &self.clock)
+            .await?;
+        proposed.has_open_drain = false;
+        Ok(())
     }
 
     /// Rejoins after a pause or partition. The cluster takes the fencing of a draining node for a

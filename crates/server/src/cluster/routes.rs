@@ -69,6 +69,7 @@ pub(crate) struct ClusterControl {
     /// Whether the requested restart is to give up a cluster of one for an existing cluster.
     pub(crate) is_yielding: Arc<AtomicBool>,
     pub(crate) displacement: Arc<super::Displacement>,
+    pub(crate) maintenance: Arc<super::Maintenance>,
     /// Empty until the node has an MQTT listener.
     pub(crate) mqtt: Arc<OnceLock<Arc<Hub>>>,
 }
@@ -195,7 +196,8 @@ async fn step_down(control: &ClusterControl) -> Result<(), Rejection> {
     let me =
         control.node.membership().ok_or_else(|| Rejection::new("the node is still starting"))?;
     let Membership { node, incarnation } = me;
-    control.decide(ClusterCommand::Drain { node }).await?;
+    let drained = control.maintenance.drain_to_leave(node).await;
+    drained.map_err(|error| Rejection::new(error.to_string()))?;
     let ClusterControl { node: broker, consensus, clock, .. } = control.clone();
     GracefulStop { me, node: broker, consensus, clock }.transfer_raft_leadership().await;
     control.decide(ClusterCommand::Fence { node, incarnation, lease_over: false }).await.map(drop)

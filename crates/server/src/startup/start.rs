@@ -356,6 +356,7 @@ impl Server {
             is_restarting: Arc::default(),
             is_yielding: Arc::clone(&self.is_yielding),
             displacement: Arc::clone(&self.displacement),
+            maintenance: Arc::clone(&self.maintenance),
             mqtt: Arc::clone(&self.mqtt),
         };
         self.background.spawn(cluster::growth::run(cluster_control.clone()));
