@@ -491,7 +491,7 @@ impl MetadataApplier {
                 && matches!(&applied, Ok(applied)
                 if matches!(applied.outcome, Outcome::Bound { created: true }));
             if bound && let Some(Command::Bind(spec)) = command.basic().map(Command::inner) {
-                follow_ups.extend(self.router.replay_of(&topology, spec).map(FollowUp::Replay));
+                follow_ups.extend(self.router.begin_replay(&topology, spec).map(FollowUp::Replay));
             }
             let changes = applied.iter().flat_map(|applied| &applied.changes);
             let declares = changes.filter_map(|change| self.schedule_queues.follow_up(change));

@@ -76,6 +76,7 @@ pub struct Node {
     leader: Arc<LeaderProxy>,
     origin: Arc<OriginProxy>,
     coordinator: Arc<ProxyCoordinator>,
+    router: Arc<Router>,
     letters: Arc<DeadLetterRouter>,
     dispatcher: Arc<Dispatcher>,
     applier: Arc<MetadataApplier>,
@@ -150,8 +151,8 @@ impl Node {
         let node = Arc::new(Self {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
-            letters,
-            #[cfg(test)] internals: tests::Internals { remote, executor, proxies, router },
+            letters, router,
+            #[cfg(test)] internals: tests::Internals { remote, executor, proxies },
         });
         node.applier.attach(Arc::downgrade(&node.applier) as _, now);
         node
@@ -607,7 +608,7 @@ impl Node {
 
     #[doc(hidden)]
     pub fn resources(&self) -> Resources<'_> {
-        Resources { state: &self.state, origin: &self.origin }
+        Resources { state: &self.state, origin: &self.origin, router: &self.router }
     }
 
     /// Takes the frames to send, in order per peer, and leaves those of peers without room as

@@ -11,7 +11,7 @@ use leveret_cluster::{
     ClusterCallback, Interest, LogCommand, MetaConsensus, ProposalCallback, ProposalResult,
     StateMachine,
 };
-use leveret_engine::{BrokerError, Command, Outcome, Timestamp, TopologyCommand};
+use leveret_engine::{BindingSpec, BrokerError, Command, Outcome, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
 use self::isr::IsrProposals;
@@ -96,7 +96,37 @@ impl MetadataProposer {
             self.declare_after(deletion, command, now, done);
             return None;
         }
+        if let Command::Bind(binding) = basic.inner()
+            && self.state.exchanges().find(&binding.vhost, &binding.source).is_some()
+        {
+            let binding = binding.clone();
+            let command = mirrored.map_or(command, Into::into);
+            return self.propose_replaying(binding, command, interest, now, done);
+        }
         self.meta.propose_while(mirrored.map_or(command, Into::into), interest, now, done)
+    }
+
+    /// Proposes a bind whose exchange may have a history, and reports it when that is replayed.
+    fn propose_replaying(
+        &self,
+        binding: BindingSpec,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        let state = Arc::downgrade(&self.state);
+        let bound = binding.clone();
+        let report = shareable(Box::new(move |outcome| match state.upgrade() {
+            Some(state) => state.replay_holds().answer_after(&bound, Box::new(|| done(outcome))),
+            None => done(outcome),
+        }));
+        let outcome = self.meta.propose_while(command, interest, now, Box::new(report.clone()))?;
+        if !self.state.replay_holds().holds_answer(&binding) {
+            return Some(outcome);
+        }
+        report(outcome);
+        None
     }
 
     /// Matches the policy patterns that a command needs, under no lock and without stalling other
@@ -167,13 +197,7 @@ impl MetadataProposer {
         now: Timestamp,
         done: ProposalCallback,
     ) {
-        let slot = Arc::new(Mutex::new(Some(done)));
-        let call = move |outcome| {
-            let done = slot.lock().take();
-            if let Some(done) = done {
-                done(outcome);
-            }
-        };
+        let call = shareable(done);
         if let Some(outcome) = self.propose_while(command, interest, now, Box::new(call.clone())) {
             call(outcome);
         }
@@ -182,5 +206,16 @@ impl MetadataProposer {
     /// Sets the state machine to which Raft applies commands.
     pub(crate) fn attach_machine(&self, machine: Weak<dyn StateMachine>) {
         self.meta.attach(machine);
+    }
+}
+
+/// Returns a callback whose clones together call `done` at most once.
+fn shareable(done: ProposalCallback) -> impl Fn(ProposalResult) + Clone + Send {
+    let slot = Arc::new(Mutex::new(Some(done)));
+    move |outcome| {
+        let done = slot.lock().take();
+        if let Some(done) = done {
+            done(outcome);
+        }
     }
 }

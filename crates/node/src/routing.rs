@@ -29,6 +29,7 @@ use leveret_frontend::memory::untracked_bytes;
 use leveret_frontend::{Screening, Tap, TapEvent};
 use smallvec::SmallVec;
 
+use self::history::ReplayLine;
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
@@ -49,6 +50,7 @@ pub(crate) struct Router {
     stats: Arc<Stats>,
     dedup: Arc<Deduplicator>,
     origin: Arc<OriginProxy>,
+    replays: ReplayLine,
 }
 
 /// The queues that an [`InternalMessage`] is routed to.
@@ -127,6 +129,7 @@ impl Router {
             stats: Arc::clone(stats),
             dedup: Arc::clone(dedup),
             origin: Arc::clone(origin),
+            replays: ReplayLine::default(),
         })
     }
 

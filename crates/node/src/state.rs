@@ -24,6 +24,7 @@ mod queues;
 mod ranges;
 mod received;
 mod removal;
+mod replay_holds;
 mod replica;
 mod replies;
 mod request_fence;
@@ -42,6 +43,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use self::huge_turns::HugeTurns;
 use self::memory_credit::MemoryCredit;
+use self::replay_holds::ReplayHolds;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
@@ -84,6 +86,7 @@ pub(crate) use self::consumer::{
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
+pub(crate) use self::histories::HistoryReading;
 pub(crate) use self::ids::{
     IdMap, attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
     producer_channel, producer_id, producer_of,
@@ -106,6 +109,7 @@ pub(crate) use self::queues::{
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::received::unpack_received;
 pub(crate) use self::removal::Removal;
+pub(crate) use self::replay_holds::HoldNumber;
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::request_fence::RequestFence;
@@ -142,6 +146,7 @@ pub(crate) struct NodeState {
     peers: Arc<Peers>,
     queues: QueueTable,
     exchanges: ExchangeTable,
+    replay_holds: ReplayHolds,
     environment: Environment,
     memory_credit: MemoryCredit,
     huge_turns: HugeTurns,
@@ -205,6 +210,7 @@ impl NodeState {
             peers,
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
+            replay_holds: ReplayHolds::default(),
             environment,
             memory_credit,
             huge_turns: HugeTurns::default(),
@@ -311,6 +317,12 @@ impl NodeState {
     #[inline]
     pub(crate) fn exchanges(&self) -> &ExchangeTable {
         &self.exchanges
+    }
+
+    /// Returns what waits for the replays of recent histories.
+    #[inline]
+    pub(crate) fn replay_holds(&self) -> &ReplayHolds {
+        &self.replay_holds
     }
 
     /// Returns the ops that wait for a group commit.

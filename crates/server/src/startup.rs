@@ -216,6 +216,10 @@ impl Server {
 
 /// Waits for the publishes and dead letters that would be lost with this process.
 async fn send_volatile_messages(node: &Node) {
+    let count = wait_while_falling(|| node.resources().n_unreplayed()).await;
+    if count > 0 {
+        tracing::warn!(count, "dropping recent messages that have not reached new bindings");
+    }
     let n_unsent = || node.resources().n_unsent_publishes();
     if wait_while_falling(n_unsent).await > 0 {
         node.resources().send_without_credit();

@@ -421,9 +421,36 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     leveret_management::scale_to_memory(memory_bytes);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
-    node.resources().limit_histories(budget::watermark_or_default(config, memory_total), || 0);
     if let Some(warning) = budget::message_size_warning(config, memory_total) {
         warn!("{warning}");
+    }
+}
+
+/// Gives the recent histories their first limit. Call it before they are restored.
+pub(crate) fn limit_histories(node: &Node, config: &Config, clock: &Clock) {
+    let watermark = budget::watermark_or_default(config, resources::memory_total());
+    let resident = resources::resident_bytes().unwrap_or(0);
+    node.resources().limit_histories(watermark, resident, clock.now());
+}
+
+/// Runs `import` before the node's timers and paging have started. Its binds wait for the replays
+/// of recent histories, which need both.
+pub(crate) async fn with_replays<T>(
+    node: &Node,
+    config: &Config,
+    clock: &Clock,
+    import: impl Future<Output = T>,
+) -> T {
+    let budget = BufferSizes::new(config, resources::memory_total());
+    let mut import = std::pin::pin!(import);
+    loop {
+        if let Ok(result) = tokio::time::timeout(budget.check_interval(), &mut import).await {
+            return result;
+        }
+        if node.resources().n_unreplayed() > 0 {
+            node.limit_memory(budget.messages as usize);
+            node.resources().continue_replays(clock.now());
+        }
     }
 }
 
@@ -451,7 +478,7 @@ pub(crate) async fn paging(
         let resident = || resources::resident_bytes().unwrap_or(0);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.resources().limit_histories(watermark, resident);
+        node.resources().limit_histories(watermark, resident(), clock.now());
         node.resources().limit_objects(object_limit, resident);
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.

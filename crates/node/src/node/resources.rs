@@ -6,7 +6,8 @@ use leveret_engine::Timestamp;
 use tracing::{info, warn};
 
 use crate::proxy::OriginProxy;
-use crate::state::NodeState;
+use crate::routing::Router;
+use crate::state::{HistoryReading, NodeState, Turn};
 
 /// The divisor of a limit below which the estimate for the objects cannot be why it is reached.
 const CAUSE_SHARE: u64 = 32;
@@ -16,6 +17,7 @@ const CAUSE_SHARE: u64 = 32;
 pub struct Resources<'a> {
     pub(super) state: &'a NodeState,
     pub(super) origin: &'a OriginProxy,
+    pub(super) router: &'a Router,
 }
 
 impl<'a> Resources<'a> {
@@ -56,14 +58,29 @@ impl<'a> Resources<'a> {
         }
     }
 
-    /// Limits the memory of all recent histories to the `watermark`. Once the process is beyond
-    /// that, which `resident` measures, they keep a third of it, so that the alarm can end.
-    pub fn limit_histories(self, watermark: u64, resident: impl FnOnce() -> u64) {
+    /// Limits the memory of all recent histories, so that they cannot keep the process above the
+    /// `watermark` for good. Call it at the start and after each memory check.
+    pub fn limit_histories(self, watermark: u64, resident: u64, now: Timestamp) {
         let exchanges = self.state.exchanges();
-        let reduced = watermark / 3;
-        let is_short = exchanges.history_bytes() as u64 > reduced && resident() > watermark;
-        let limit = if is_short { reduced } else { watermark };
-        exchanges.limit_histories(usize::try_from(limit).unwrap_or(usize::MAX));
+        let histories = exchanges.history_bytes() as u64;
+        let is_replaying = self.state.replay_holds().has_any();
+        let reading = HistoryReading { histories, resident, watermark, is_replaying };
+        exchanges.limit_histories(reading, now);
+        if exchanges.are_histories_blamed() {
+            // Unlike an eviction, that loses nothing.
+            self.state.journal().request_paging(self.state.journal().step_bytes());
+        }
+    }
+
+    /// Returns the number of messages of recent histories that wait to be replayed.
+    #[must_use]
+    pub fn n_unreplayed(self) -> u64 {
+        self.router.n_unreplayed()
+    }
+
+    /// Runs a step of those replays, for a caller that does not run the node's timers yet.
+    pub fn continue_replays(self, now: Timestamp) {
+        self.router.continue_replays(&mut Turn::new(now));
     }
 
     /// Takes turns with the other members in moving huge messages. Call it after each memory check.

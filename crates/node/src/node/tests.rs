@@ -10,7 +10,6 @@ pub(super) struct Internals {
     pub(super) remote: Arc<RemoteClients>,
     pub(super) executor: Arc<QueueExecutor>,
     pub(super) proxies: Arc<ProxyTable>,
-    pub(super) router: Arc<Router>,
 }
 
 impl Node {
@@ -67,6 +66,6 @@ impl Node {
     }
 
     pub(crate) fn router(&self) -> &Router {
-        &self.internals.router
+        &self.router
     }
 }

@@ -19,6 +19,7 @@ pub(super) fn fire(node: &Node, timer: Timer, turn: &mut Turn<'_>) {
         Timer::Assignments => node.applier.backlog().step(now),
         Timer::Rebuilds => node.replicas.tick_rebuilds(),
         Timer::Repairs => node.replicas.repair().tick(now),
+        Timer::Replays => node.router.continue_replays(turn),
         Timer::Transients => node.applier.transient().step(now),
     }
 }

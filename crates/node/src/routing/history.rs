@@ -1,21 +1,37 @@
 //! Replays the messages of a recent-history exchange to a new binding.
+//!
+//! A replay that fits in one step runs as part of its bind. Any other runs in steps, as the node
+//! has room for the copies. Until it ends, `ReplayHolds` keeps later messages from overtaking it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{BindingSpec, BrokerError, Destination, QueueId, Topology};
+use leveret_engine::{BindingSpec, BrokerError, Destination, QueueId, Timestamp, Topology};
+use leveret_frontend::Screening;
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
 use super::{BROKER, InternalMessage, Router};
-use crate::state::Turn;
+use crate::state::{AT_ONCE, Armed, HoldNumber, LetterRoom, QueueCell, Timer, Turn};
+
+/// The time between two looks for room, in milliseconds.
+const RETRY_MS: u64 = 5;
+
+/// The time without progress after which replays hold nobody back, in milliseconds. They may be
+/// waiting for an unavailable queue.
+const STALLED_MS: u64 = 5_000;
 
 /// Recent messages for a new binding.
 pub(crate) struct Replay {
     vhost: Arc<str>,
     to: ReplayTo,
     /// Oldest first.
-    messages: Vec<RetainedMessage>,
+    messages: Arc<Vec<RetainedMessage>>,
 }
 
 enum ReplayTo {
@@ -23,9 +39,31 @@ enum ReplayTo {
     Exchange(Arc<str>),
 }
 
+/// The replays that run in steps.
+#[derive(Default)]
+pub(super) struct ReplayLine {
+    /// Oldest first. A step takes them out, so that no other lock is taken under this one.
+    waiting: Mutex<Vec<SteppedReplay>>,
+    /// The messages that they have yet to publish.
+    n_unsent: AtomicU64,
+    armed: Armed,
+}
+
+struct SteppedReplay {
+    replay: Replay,
+    hold: HoldNumber,
+    n_sent: usize,
+    /// The queues that it has published to.
+    reached: BTreeMap<QueueId, Arc<QueueCell>>,
+    /// The time of its last publish.
+    sent_at: Timestamp,
+    /// The time of the last publish of any replay, or of its own first step.
+    progress_at: Option<Timestamp>,
+}
+
 impl Router {
-    /// Refuses a new binding whose replay a disk alarm does not allow. The replay cannot wait,
-    /// because it must precede the messages that the binding routes.
+    /// Refuses a new binding whose replay a disk alarm does not allow. The replay cannot wait
+    /// that long, because it must precede the messages that the binding routes.
     pub(crate) fn check_replay(&self, spec: &BindingSpec) -> Result<(), BrokerError> {
         if !self.state.letter_throttle().is_on() {
             return Ok(());
@@ -51,15 +89,32 @@ impl Router {
         Err(BrokerError::Validation(text.into()))
     }
 
-    /// Returns the recent messages to replay to a new binding. The caller holds the topology's
-    /// write lock, so every message is either replayed or routed through the binding.
+    /// Schedules the replay to a new binding, or returns it if it is to run at once. The caller
+    /// holds the topology's write lock, so every message is either replayed or routed through the
+    /// binding.
     // rabbitmq: x-recent-history
-    pub(crate) fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
-        let cell = self.state.exchanges().find(&spec.vhost, &spec.source)?;
-        let messages: Vec<_> = cell.state.lock().history()?.messages().cloned().collect();
-        if messages.is_empty() {
-            return None;
+    pub(crate) fn begin_replay(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
+        let replay = self.replay_of(topology, spec)?;
+        if self.fits_at_once(topology, &replay) {
+            return Some(replay);
         }
+        let line = &self.replays;
+        line.n_unsent.fetch_add(replay.messages.len() as u64, Ordering::Relaxed);
+        let hold = self.state.replay_holds().begin(spec);
+        line.waiting.lock().push(SteppedReplay {
+            replay,
+            hold,
+            n_sent: 0,
+            reached: BTreeMap::new(),
+            sent_at: Timestamp(0),
+            progress_at: None,
+        });
+        self.state.timers().arm(Timer::Replays, &line.armed, Some(AT_ONCE));
+        None
+    }
+
+    fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
+        let messages = self.state.exchanges().find(&spec.vhost, &spec.source)?.history()?;
         let to = match &spec.destination {
             Destination::Queue(name) => ReplayTo::Queue(topology.queue(&spec.vhost, name)?.id),
             Destination::Exchange(name) => ReplayTo::Exchange(Arc::clone(name)),
@@ -67,23 +122,137 @@ impl Router {
         Some(Replay { vhost: Arc::clone(&spec.vhost), to, messages })
     }
 
+    /// Like a light publisher, a small replay passes while the node has no room.
+    fn fits_at_once(&self, topology: &Topology, replay: &Replay) -> bool {
+        let journal = self.state.journal();
+        let n_queues = match &replay.to {
+            ReplayTo::Queue(_) => 1,
+            ReplayTo::Exchange(name) => {
+                topology.vhost(&replay.vhost).map_or(0, |vhost| vhost.fan_out(name))
+            }
+        };
+        let bytes: usize = replay.messages.iter().map(RetainedMessage::memory).sum();
+        let is_full = LetterRoom(&self.state).is_full();
+        let bytes_max = if is_full { UNCOUNTED_BYTES_MAX } else { journal.step_bytes() };
+        bytes.saturating_mul(n_queues) <= bytes_max && !journal.pressure().stops_all()
+    }
+
+    /// Runs a replay that [`Self::begin_replay`] has returned.
     pub(crate) fn replay(&self, replay: &Replay, turn: &mut Turn<'_>) {
+        for n in 0..replay.messages.len() {
+            self.replay_message(replay, n, turn);
+        }
+    }
+
+    /// Publishes the `n`th message of a replay. Returns the queues that it has reached.
+    fn replay_message(
+        &self,
+        replay: &Replay,
+        n: usize,
+        turn: &mut Turn<'_>,
+    ) -> SmallVec<[Arc<QueueCell>; 2]> {
         let now = turn.now;
+        let retained = replay.message(n);
         match &replay.to {
             ReplayTo::Queue(id) => {
-                let Some(cell) = self.state.queues().get(*id) else { return };
-                let blocks = replay.messages.iter().map(|message| message.to_replay_block(now));
-                self.publish_each(&cell, blocks, None, Attempt::Final, turn);
+                let Some(cell) = self.state.queues().get(*id) else { return SmallVec::new() };
+                let block = retained.to_replay_block(now);
+                self.publish_each(&cell, std::iter::once(block), None, Attempt::Final, turn);
+                SmallVec::from_iter([cell])
             }
             ReplayTo::Exchange(name) => {
-                // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
-                for message in replay.messages.iter().rev() {
-                    let block = message.to_replay_block(now);
-                    let keys = message.routing_keys();
-                    let message = InternalMessage::new(name, &keys, &block, BROKER);
-                    self.send(&replay.vhost, &message, |_| true, turn);
-                }
+                let block = retained.to_replay_block(now);
+                let keys = retained.routing_keys();
+                let message = InternalMessage::new(name, &keys, &block, BROKER);
+                let screening = Screening::default();
+                let targets = self.targets(&replay.vhost, &message, |_| true, screening, now);
+                self.send_to(&targets, &message, turn);
+                targets.cells
             }
         }
+    }
+
+    /// Returns the number of messages that wait to be replayed.
+    pub(crate) fn n_unreplayed(&self) -> u64 {
+        self.replays.n_unsent.load(Ordering::Relaxed)
+    }
+
+    /// Runs one step of the waiting replays, oldest first. Calls must not overlap.
+    pub(crate) fn continue_replays(&self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        let line = &self.replays;
+        line.armed.reset();
+        let mut all = std::mem::take(&mut *line.waiting.lock());
+        let step_bytes = self.state.journal().step_bytes();
+        let mut bytes = 0;
+        for stepped in &mut all {
+            while bytes < step_bytes && !stepped.is_sent() && self.has_room_for(stepped) {
+                bytes += self.advance(stepped, turn);
+            }
+        }
+        self.state.finish(turn);
+        let has_progress = bytes > 0;
+        all.retain_mut(|stepped| {
+            if has_progress {
+                stepped.progress_at = Some(now);
+            }
+            let is_stalled = now.since(*stepped.progress_at.get_or_insert(now)) >= STALLED_MS;
+            let is_done = stepped.is_sent() && self.is_confirmed(stepped);
+            if is_done || is_stalled {
+                self.state.replay_holds().end(stepped.hold);
+            }
+            !is_done
+        });
+        if !all.is_empty() {
+            line.waiting.lock().splice(..0, all);
+            let next = if has_progress { now } else { now.plus(RETRY_MS) };
+            self.state.timers().arm(Timer::Replays, &line.armed, Some(next));
+        }
+    }
+
+    /// Publishes the next message, and returns the size of its copies.
+    fn advance(&self, stepped: &mut SteppedReplay, turn: &mut Turn<'_>) -> usize {
+        let cells = self.replay_message(&stepped.replay, stepped.n_sent, turn);
+        let bytes = stepped.replay.message(stepped.n_sent).memory() * cells.len().max(1);
+        stepped.reached.extend(cells.into_iter().map(|cell| (cell.id, cell)));
+        stepped.n_sent += 1;
+        stepped.sent_at = turn.now;
+        self.replays.n_unsent.fetch_sub(1, Ordering::Relaxed);
+        bytes
+    }
+
+    /// A replay waits for other nodes only if its own queues have publishes to confirm.
+    fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
+        let room = LetterRoom(&self.state);
+        let is_behind = |cell: &Arc<QueueCell>| match room.has_too_much_unstored() {
+            true => self.origin.publishes().own_backlog(cell.id) > 0,
+            false => self.is_backlog_full(cell),
+        };
+        !room.are_queues_full()
+            && !self.state.letter_throttle().is_disk_exhausted()
+            && !stepped.reached.values().any(is_behind)
+    }
+
+    /// A client's publish can overtake those that are still on their way to another node.
+    fn is_confirmed(&self, stepped: &SteppedReplay) -> bool {
+        let publishes = self.origin.publishes();
+        !stepped.reached.keys().any(|id| publishes.has_unconfirmed_from(*id, stepped.sent_at))
+    }
+}
+
+impl Replay {
+    /// Returns the message to publish as the `n`th.
+    fn message(&self, n: usize) -> &RetainedMessage {
+        match self.to {
+            ReplayTo::Queue(_) => &self.messages[n],
+            // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
+            ReplayTo::Exchange(_) => &self.messages[self.messages.len() - 1 - n],
+        }
+    }
+}
+
+impl SteppedReplay {
+    fn is_sent(&self) -> bool {
+        self.n_sent == self.replay.messages.len()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that a target which refuses, or is unavailable, delays no other target of a delayed
 //! message exchange or a dead-letter exchange, and that deduplication spares retried messages.
 
+mod copies;
 mod schedules;
 mod service_bus;
 

@@ -1,17 +1,19 @@
 //! The state of recent-history and deduplication exchanges. Each exchange has its own lock, which
 //! is taken while a message is routed through it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 use leveret_cluster::wire::dedup::ExchangeName;
+use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, StampedKey};
 use leveret_engine::{Exchange, ExchangeState, Timestamp};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryLimits, MemoryUse};
 use parking_lot::{Mutex, RwLock};
 use tracing::warn;
 
-use super::histories::{HistoryRoom, HistoryShare};
+use super::histories::{HistoryLimit, HistoryReading};
 
 /// The state of one exchange.
 pub(crate) struct ExchangeCell {
@@ -22,9 +24,17 @@ pub(crate) struct ExchangeCell {
     pub(crate) stores_keys: bool,
     /// Keys of peers with an earlier stamp may belong to a deleted exchange of the same name.
     first_stamp: Stamp,
-    history: HistoryShare,
+    /// Locked under `state`, or alone.
+    history: Mutex<HistorySummary>,
     /// Whether it was logged that the node's limit shortens its history.
     has_warned: AtomicBool,
+}
+
+/// What follows from the present messages of a history.
+struct HistorySummary {
+    size: Charge,
+    /// Their list, while a replay has it. That of a long history takes megabytes.
+    listed: Weak<Vec<RetainedMessage>>,
 }
 
 impl ExchangeCell {
@@ -44,9 +54,26 @@ impl ExchangeCell {
         let mut state = self.state.lock();
         let result = work(&mut state);
         if let Some(history) = state.history() {
-            self.history.resize(history.bytes());
+            let mut summary = self.history.lock();
+            summary.size.resize(history.bytes());
+            summary.listed = Weak::new();
         }
         result
+    }
+
+    /// Returns the messages of the history, oldest first, if there are any.
+    pub(crate) fn history(&self) -> Option<Arc<Vec<RetainedMessage>>> {
+        let state = self.state.lock();
+        let history = state.history().filter(|history| history.bytes() > 0)?;
+        let mut summary = self.history.lock();
+        let list = || Arc::new(history.messages().cloned().collect());
+        let messages = summary.listed.upgrade().unwrap_or_else(list);
+        summary.listed = Arc::downgrade(&messages);
+        Some(messages)
+    }
+
+    fn history_bytes(&self) -> usize {
+        self.history.lock().size.bytes()
     }
 
     /// Evicts at least the oldest quarter of the history, so that many publishes fit afterwards.
@@ -67,7 +94,9 @@ impl ExchangeCell {
 #[derive(Default)]
 pub(crate) struct ExchangeTable {
     inner: RwLock<Inner>,
-    histories: HistoryRoom,
+    /// Counts all histories. In the node's budget they would keep uploads waiting for good.
+    histories: Arc<MemoryBudget>,
+    history_limit: Mutex<HistoryLimit>,
 }
 
 #[derive(Default)]
@@ -87,13 +116,14 @@ impl ExchangeTable {
         let stores_keys = state.stores_keys();
         let state = Mutex::new(state);
         let first_stamp = inner.after_deletions;
+        let size = self.histories.charge(MemoryUse::Messages, 0);
         let cell = ExchangeCell {
             name: name.clone(),
             state,
             deduplicates,
             stores_keys,
             first_stamp,
-            history: self.histories.share(),
+            history: Mutex::new(HistorySummary { size, listed: Weak::new() }),
             has_warned: AtomicBool::new(false),
         };
         inner.by_name.insert(name, Arc::new(cell));
@@ -112,22 +142,29 @@ impl ExchangeTable {
 
     /// Returns the memory of all recent histories, in bytes.
     pub(crate) fn history_bytes(&self) -> usize {
-        self.histories.total()
+        self.histories.used()
     }
 
-    /// Limits that memory.
-    pub(crate) fn limit_histories(&self, bytes: usize) {
-        self.histories.set_limit(bytes);
+    /// Returns whether they are why the memory alarm is on.
+    pub(crate) fn are_histories_blamed(&self) -> bool {
+        self.history_limit.lock().are_blamed()
+    }
+
+    /// Adjusts the limit of their memory.
+    pub(crate) fn limit_histories(&self, reading: HistoryReading, now: Timestamp) {
+        let bytes = self.history_limit.lock().review(reading, now);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(MemoryLimits::NONE.total);
+        self.histories.set_limits(MemoryLimits::new(bytes, 0));
         self.fit_histories(0);
     }
 
     /// Shortens the largest histories until they and `further` bytes are within their limit. The
     /// caller must not hold the lock of an exchange.
     pub(crate) fn fit_histories(&self, further: usize) {
-        while self.histories.is_exceeded_with(further) {
-            let cells = self.all().into_iter().filter(|cell| cell.history.bytes() > 0);
+        while self.histories.used() + further > self.histories.limits().total {
+            let cells = self.all().into_iter().filter(|cell| cell.history_bytes() > 0);
             // The name decides a tie, so that the order of the table does not.
-            let largest = cells.max_by_key(|cell| (cell.history.bytes(), cell.name.clone()));
+            let largest = cells.max_by_key(|cell| (cell.history_bytes(), cell.name.clone()));
             // The rest belongs to deleted exchanges.
             let Some(largest) = largest else { return };
             largest.shorten_history();

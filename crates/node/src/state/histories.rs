@@ -1,60 +1,107 @@
-//! Bounds the memory of all recent-history exchanges together, which paging cannot free.
+//! Decides how much memory all recent histories of a node may take. Paging cannot free it, and an
+//! eviction loses messages, so a passing shortage must not cause one.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use leveret_engine::Timestamp;
 
-/// The total and the limit of a node's histories, in bytes.
-pub(super) struct HistoryRoom {
-    total: Arc<AtomicUsize>,
-    limit: AtomicUsize,
+/// How long the memory alarm must last until it counts as permanent, in milliseconds. Publishers
+/// are blocked meanwhile, and the queues are paged out.
+const LASTING_MS: u64 = 10_000;
+
+/// The percentage of an idle node's room up to which histories are no cause of an alarm. The rest
+/// suffices for the store's buffers.
+const HARMLESS_PERCENT: u64 = 60;
+
+/// The divisor of the watermark that gives what stays free once histories have caused an alarm.
+const RESERVE_SHARE: u64 = 8;
+
+/// The sizes at one memory check, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct HistoryReading {
+    pub(crate) histories: u64,
+    /// The whole process, as the memory alarm measures it.
+    pub(crate) resident: u64,
+    pub(crate) watermark: u64,
+    /// A replay is a passing load, and would keep the evicted messages in memory.
+    pub(crate) is_replaying: bool,
 }
 
-/// The bytes of one history, which count in the total until this is dropped.
-pub(super) struct HistoryShare {
-    total: Arc<AtomicUsize>,
-    bytes: AtomicUsize,
+/// The limit of the histories: the most that has ever fitted below the watermark, because larger
+/// ones would keep the alarm on even in an idle node. Only a lasting alarm lowers it.
+#[derive(Default)]
+pub(super) struct HistoryLimit {
+    bytes: u64,
+    /// The resident bytes of the first reading.
+    idle: Option<u64>,
+    blamed_since: Option<Timestamp>,
+    has_caused_alarm: bool,
 }
 
-impl Default for HistoryRoom {
-    fn default() -> Self {
-        Self { total: Arc::default(), limit: AtomicUsize::new(usize::MAX) }
-    }
-}
-
-impl HistoryRoom {
-    pub(super) fn share(&self) -> HistoryShare {
-        HistoryShare { total: Arc::clone(&self.total), bytes: AtomicUsize::new(0) }
-    }
-
-    pub(super) fn total(&self) -> usize {
-        self.total.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_limit(&self, bytes: usize) {
-        self.limit.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns whether the histories and `further` bytes exceed the limit.
-    pub(super) fn is_exceeded_with(&self, further: usize) -> bool {
-        self.total().saturating_add(further) > self.limit.load(Ordering::Relaxed)
-    }
-}
-
-impl HistoryShare {
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+impl HistoryLimit {
+    /// Takes a reading, and returns the limit in bytes.
+    pub(super) fn review(&mut self, reading: HistoryReading, now: Timestamp) -> u64 {
+        let HistoryReading { histories, resident, watermark, is_replaying } = reading;
+        let idle = *self.idle.get_or_insert(resident);
+        let harmless = watermark.saturating_sub(idle).saturating_mul(HARMLESS_PERCENT) / 100;
+        let excess = resident.saturating_sub(watermark);
+        let is_blamed = histories > harmless && (1..histories).contains(&excess);
+        if !is_blamed || is_replaying {
+            self.blamed_since = None;
+        } else if now.since(*self.blamed_since.get_or_insert(now)) >= LASTING_MS {
+            self.bytes = 0;
+            self.blamed_since = None;
+            self.has_caused_alarm = true;
+        }
+        let reserve = if self.has_caused_alarm { watermark / RESERVE_SHARE } else { 0 };
+        let fitting = histories.saturating_add(watermark - reserve).saturating_sub(resident);
+        // A body in several histories counts in each, so what has fitted once may not fit again.
+        let kept = self.bytes.min(histories.saturating_add(watermark));
+        self.bytes = kept.max(fitting).max(harmless);
+        self.bytes
     }
 
-    /// Records the history's size. The caller holds the lock of its exchange.
-    pub(super) fn resize(&self, bytes: usize) {
-        let before = self.bytes.swap(bytes, Ordering::Relaxed);
-        self.total.fetch_add(bytes, Ordering::Relaxed);
-        self.total.fetch_sub(before, Ordering::Relaxed);
+    /// Returns whether there is an alarm that there would not be without large histories.
+    pub(super) fn are_blamed(&self) -> bool {
+        self.blamed_since.is_some()
     }
 }
 
-impl Drop for HistoryShare {
-    fn drop(&mut self) {
-        self.resize(0);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the limits after these readings of (second, histories, resident), in an idle node of
+    /// 40 with a watermark of 160.
+    fn limits<const N: usize>(readings: [(u64, u64, u64); N]) -> [u64; N] {
+        let mut limit = HistoryLimit::default();
+        let mut review = |(second, histories, resident): (u64, u64, u64)| {
+            let reading =
+                HistoryReading { histories, resident, watermark: 160, is_replaying: false };
+            limit.review(reading, Timestamp(second * 1000))
+        };
+        review((0, 0, 40));
+        readings.map(review)
+    }
+
+    #[test]
+    fn passing_alarms_evict_nothing() {
+        let readings = [(1, 90, 200), (10, 90, 170), (11, 90, 160), (12, 90, 170), (20, 90, 170)];
+        assert_eq!(limits(readings), [120; 5]);
+    }
+
+    #[test]
+    fn lasting_alarm_with_another_cause_evicts_nothing() {
+        assert_eq!(limits([(1, 80, 250), (99, 80, 250)]), [120; 2]);
+        assert_eq!(limits([(1, 64, 170), (99, 64, 170)]), [120; 2]);
+    }
+
+    #[test]
+    fn lasting_alarm_lowers_the_limit_until_memory_is_free_again() {
+        let readings = [(1, 110, 170), (11, 110, 170), (12, 70, 130), (13, 70, 110)];
+        assert_eq!(limits(readings), [120, 80, 80, 100]);
+    }
+
+    #[test]
+    fn shared_bodies_raise_the_limit_while_they_are_kept() {
+        assert_eq!(limits([(1, 120, 80), (2, 180, 100), (3, 0, 40)]), [200, 240, 160]);
     }
 }

@@ -68,11 +68,18 @@ impl LetterRoom<'_> {
         UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1)) as u64
     }
 
-    fn is_full(self) -> bool {
+    pub(crate) fn is_full(self) -> bool {
+        self.are_queues_full() || self.has_too_much_unstored()
+    }
+
+    /// Returns whether paging or the store's writer has to catch up.
+    pub(crate) fn are_queues_full(self) -> bool {
         let journal = self.0.journal();
-        journal.pressure().is_overrun()
-            || journal.waiting_bytes() > journal.step_bytes()
-            || self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE)
+        journal.pressure().is_overrun() || journal.waiting_bytes() > journal.step_bytes()
+    }
+
+    pub(crate) fn has_too_much_unstored(self) -> bool {
+        self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE)
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) enum Timer {
     Declares,
     /// The next steps of the deleted queues that have dead letters left.
     ClosedQueues,
+    /// The next step of the replays of recent histories.
+    Replays,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

@@ -74,6 +74,7 @@ pub(super) async fn recover(
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
     crate::storage::set_memory_limits(&node, config, resources::memory_total());
+    crate::storage::limit_histories(&node, config, clock);
     node.resources().set_spool_directory(data_dir.path().to_owned());
     // Recovery dead-letters the messages that have expired, which a disk alarm must hold back.
     let thresholds = Thresholds::of(config, resources::memory_total());

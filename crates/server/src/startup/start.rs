@@ -31,7 +31,7 @@ use crate::net::tls::Acceptors;
 use crate::random::random;
 use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
-use crate::storage::paging;
+use crate::storage::{paging, with_replays};
 use axum::Router;
 use leveret_auth::Chain;
 use leveret_auth::oauth2::Keys;
@@ -128,7 +128,8 @@ impl Server {
         server.start_integrations(integrations, &alarms);
         server.start_lease_watch();
         let state = server.management_state(&config);
-        definitions::load(&state, &config).await?;
+        let import = definitions::load(&state, &config);
+        with_replays(&server.node, &config, &server.clock, import).await?;
         server.start_feature_level(config.cluster.feature_level_max).await?;
         if let Some(entities) = entities {
             entities.import((&server.node, &state), &mut server.background).await?;

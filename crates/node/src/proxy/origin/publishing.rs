@@ -119,7 +119,7 @@ impl PublishForwarder {
     }
 
     /// Returns whether a publish that this node had received by `time` is unconfirmed.
-    pub(super) fn has_unconfirmed_from(&self, queue: QueueId, time: Timestamp) -> bool {
+    pub(crate) fn has_unconfirmed_from(&self, queue: QueueId, time: Timestamp) -> bool {
         let Some(proxy) = self.proxies.get(queue) else { return false };
         let state = proxy.state.lock();
         state.producers.values().filter_map(Producer::oldest_unconfirmed_at).any(|at| at <= time)
