@@ -9,7 +9,7 @@ use std::task::Waker;
 use leveret_cluster::replication::WriteTicket;
 use leveret_cluster::replication::stored::LogWrite;
 use leveret_engine::queue::storage::ops::OpIndex;
-use leveret_engine::{QueueId, SeqRange, Timestamp};
+use leveret_engine::{Block, QueueId, SeqRange, Timestamp};
 use leveret_store::MessageStore;
 
 use super::checkpoints::Checkpointer;
@@ -89,10 +89,9 @@ impl QueueRecovery {
             let stored_bytes = queue.queue.lock().counts().ready_bytes;
             self.state.exchanges().fit_histories(stored_bytes as usize);
             self.load_ready(&queue, store, now);
-            let messages = queue.queue.lock().log().ready_messages();
+            restore_history(&exchange, &queue, now);
             // Paging begins later, and the queues of all histories may exceed the memory.
             queue.queue.lock().evict_stored(usize::MAX);
-            exchange.change(|state| state.history_mut().map(|it| it.restore(&messages, now)));
         }
     }
 
@@ -253,6 +252,22 @@ impl QueueRecovery {
         for queue in queues {
             self.leader.roll_call().start_roll_call_if_elected(queue, now);
             self.replicas.assignments().follow_queue(queue, now);
+        }
+    }
+}
+
+/// Gives an exchange the loaded messages of its backing queue. They go one by one, because a third
+/// copy of the whole history may not fit in memory.
+fn restore_history(exchange: &ExchangeCell, queue: &QueueCell, now: Timestamp) {
+    let ranges: Vec<_> = queue.queue.lock().log().live_ranges().flat_map(|it| it.1).collect();
+    let mut message = Block::new();
+    for range in ranges {
+        for position in (0..range.n).map(|n| range.first.plus(n.into())) {
+            message.clear();
+            if let Some(record) = queue.queue.lock().log().record_at(position) {
+                message.push_with(&record.to_new(), record.sections());
+            }
+            exchange.change(|state| state.history_mut().map(|it| it.restore(&message, now)));
         }
     }
 }
