@@ -14,6 +14,7 @@ use crate::deferred::Deferred;
 use crate::info::ConnectionCounters;
 use crate::interceptors::StampBuffers;
 use crate::limits::DECISIONS_CACHED_MS;
+use crate::reuse::KEPT_BYTES_MAX;
 use crate::turn_budget::TurnBudget;
 
 /// The state that all channels of a connection share, whatever its protocol.
@@ -233,8 +234,11 @@ impl ClientState {
         self.scratch.take().unwrap_or_else(|| Box::new(Scratch::new(broker.random())))
     }
 
+    /// Keeps the buffers for the next publish, unless this one has made them large.
     pub(crate) fn put_scratch(&mut self, scratch: Box<Scratch>) {
-        self.scratch = Some(scratch);
+        if scratch.is_small() {
+            self.scratch = Some(scratch);
+        }
     }
 }
 
@@ -258,5 +262,10 @@ impl Scratch {
             headers: Vec::new(),
             address: Vec::new(),
         }
+    }
+
+    fn is_small(&self) -> bool {
+        let rewritten = self.properties.capacity() + self.headers.capacity();
+        rewritten + self.address.capacity() + size_of_val(self.routed.queues()) <= KEPT_BYTES_MAX
     }
 }

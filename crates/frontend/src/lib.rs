@@ -89,6 +89,8 @@ mod output;
 mod protocol;
 mod publisher;
 mod renamed;
+#[doc(hidden)]
+pub mod reuse;
 mod route_cache;
 #[doc(hidden)]
 pub mod shell;

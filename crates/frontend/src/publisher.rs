@@ -23,6 +23,7 @@ use crate::client::ClientState;
 use crate::confirms::{ConfirmTracker, Confirmation};
 use crate::error::PublishError;
 use crate::info::{SIZE_CLASSES, size_class};
+use crate::reuse::KEPT_BYTES_MAX;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
 use crate::turn_budget::copy_bytes;
@@ -204,7 +205,9 @@ impl Publisher {
             .map_err(|error| message::malformed(error, message.properties))?;
         let stamped = Message { properties: &buffers.properties, ..*message };
         let published = self.admit(&stamped, context);
-        context.client.stamp_buffers = Some(buffers);
+        if buffers.properties.capacity() <= KEPT_BYTES_MAX {
+            context.client.stamp_buffers = Some(buffers);
+        }
         published
     }
 

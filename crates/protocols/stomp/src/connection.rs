@@ -315,6 +315,7 @@ impl Wire for Stomp {
         let confirmed = self.session.collect_confirms(&mut turn.shell.client);
         self.check(confirmed, turn);
         self.session.write_responses(&self.terms, turn.out);
+        self.session.release_buffers();
         if let Phase::Closing { has_failed, .. } = self.phase
             && !self.session.is_busy()
             && self.session.responses.is_empty()

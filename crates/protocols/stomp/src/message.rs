@@ -91,6 +91,12 @@ impl PropertiesEncoder {
         Ok(&self.properties)
     }
 
+    /// Frees the buffers that large headers have grown.
+    pub(crate) fn release(&mut self) {
+        leveret_frontend::reuse::release(&mut self.table);
+        leveret_frontend::reuse::release(&mut self.properties);
+    }
+
     /// Returns the values of the [`PROPERTIES`], and writes the other headers to the table. Of
     /// repeated headers the first counts.
     fn sort_headers<'f>(&mut self, frame: Frame<'f>) -> Outcome<[Option<Cow<'f, [u8]>>; 12]> {

@@ -679,6 +679,11 @@ impl StompSession {
         self.responses.write(self.publisher.first_unconfirmed(), terms.version, out);
     }
 
+    /// Frees the buffers that the turn's frames have grown.
+    pub(crate) fn release_buffers(&mut self) {
+        self.encoder.release();
+    }
+
     pub(crate) fn clear_routes(&mut self) {
         self.publisher.clear_routes();
     }

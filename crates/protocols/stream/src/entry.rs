@@ -16,6 +16,7 @@ use leveret_amqp10::{
     Additions, BodyKind, Inbound, InboundOptions, Message, Outbound, Payload, Stored,
 };
 use leveret_amqp10_records::stored_form;
+use leveret_frontend::reuse;
 use leveret_model::Record;
 use leveret_model::record::sections::{Section, SectionKind, Sections};
 use leveret_model::record::sequence::write_filter_value;
@@ -28,9 +29,6 @@ const WHOLE: u8 = 1;
 
 /// The encoding of an empty property list.
 pub(crate) const NO_PROPERTIES: &[u8] = &[0, 0];
-
-/// The capacity that a buffer keeps between turns.
-const KEPT_BYTES_MAX: usize = 4096;
 
 /// The parts of a record.
 #[derive(Clone, Copy, Debug)]
@@ -76,11 +74,8 @@ impl EntryWriter {
     /// Frees the buffers that a large message has grown.
     pub(crate) fn release(&mut self) {
         self.inbound.release();
-        for buffer in [&mut self.content, &mut self.sections] {
-            if buffer.capacity() > KEPT_BYTES_MAX {
-                *buffer = Vec::new();
-            }
-        }
+        reuse::release(&mut self.content);
+        reuse::release(&mut self.sections);
     }
 
     /// Returns whether `bytes` were stored as an AMQP 1.0 message.

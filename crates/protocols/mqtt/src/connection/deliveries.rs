@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::limits::VISIBILITY_GRACE_MS;
+use leveret_frontend::reuse;
 use leveret_frontend::subscriber::{Input, SubscribeContext, Tags};
 use leveret_frontend::{ConnectionSettings, ConsumerInfo, MessageCounters, Output, Subscriber};
 use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
@@ -165,6 +166,7 @@ impl Deliveries {
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
         let n_sent = if is_next { self.send_run(&source, delivery, first_tag, to) } else { 0 };
+        reuse::release(&mut self.properties);
         if (to.out.len() >= BACKED_UP_BYTES || self.is_window_full()) && !self.is_durable {
             self.backlog.watch(to.now);
         }
@@ -190,6 +192,7 @@ impl Deliveries {
                 break;
             }
         }
+        reuse::release(&mut self.properties);
         to.out.mark_deliveries(start);
         if self.in_flight.has_work() {
             self.reserve_ahead(to);

@@ -8,6 +8,7 @@ use leveret_amqp10::mqtt::{DEFAULT_EXCHANGE, REPLY_TO_EXCHANGE, REPLY_TO_TOPIC};
 use leveret_codec::{PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
 use leveret_frontend::assembly;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::reuse::KEPT_BYTES_MAX;
 use leveret_frontend::{
     ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks, Publisher,
     TopicKeys,
@@ -69,7 +70,13 @@ impl Producer {
     ) -> Result<Reason, Fault> {
         let client_id = settings.set_client_id_annotation.then_some(client_id);
         let added = Added { client_id, expiry_ms: expiry_ms(message), send_id, now };
-        let record = self.composer.compose(settings, message, added, marks)?;
+        let mut temporary = None;
+        let composer = if message.topic.len() + message.properties.0.len() > KEPT_BYTES_MAX {
+            temporary.insert(Composer::default())
+        } else {
+            &mut self.composer
+        };
+        let record = composer.compose(settings, message, added, marks)?;
         let shared = (message.payload.len() >= BODY_BY_REFERENCE)
             .then(|| assembly::share(message.payload, assembled));
         let body = shared.as_ref().map_or(Body::Inline(message.payload), Body::Shared);
