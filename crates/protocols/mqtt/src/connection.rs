@@ -1,5 +1,6 @@
 //! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
 
+mod aliases;
 mod backlog;
 mod binding;
 mod call_batch;

@@ -5,7 +5,6 @@
 //! [send id](super::send_ids) when the client then sends it again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ClientState, Confirmation, Output, check_body_size};
@@ -13,6 +12,7 @@ use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 
+use super::aliases::Aliases;
 use super::claim_check::ClaimCheck;
 use super::saves::{SaveNumber, Saves};
 use super::send_ids::{Answers, SendIds};
@@ -30,7 +30,7 @@ use crate::store::labels::Labels;
 pub(super) struct Publishes {
     pub(super) producer: Producer,
     body_bytes_max: u64,
-    aliases: BTreeMap<u32, Arc<str>>,
+    aliases: Aliases,
     /// The QoS 1 and 2 publishes without an answer. Their confirm tags are consecutive.
     unanswered: VecDeque<Unanswered>,
     /// The number of publishes that have left `unanswered`.
@@ -76,7 +76,7 @@ impl Publishes {
         Self {
             producer: Producer::new(key),
             body_bytes_max,
-            aliases: BTreeMap::new(),
+            aliases: Aliases::default(),
             unanswered: VecDeque::new(),
             n_answered: 0,
             confirmed_upto: 0,
@@ -142,12 +142,7 @@ impl Publishes {
         if alias == 0 || alias > cx.hub.settings.topic_alias_maximum.into() {
             return Err(Fault::new(Reason::INVALID_TOPIC_ALIAS, "the topic alias is out of range"));
         }
-        let given = publish.message.topic;
-        if !given.is_empty() && self.aliases.get(&alias).is_none_or(|known| **known != *given) {
-            self.aliases.insert(alias, given.into());
-        }
-        let topic = self.aliases.get(&alias).cloned();
-        let topic = topic.ok_or_else(|| Fault::protocol("unknown topic alias"))?;
+        let topic = self.aliases.resolve(alias, publish.message.topic, cx.client, &*cx.broker)?;
         let message = Message { topic: &topic, ..publish.message };
         self.accept(&Publish { message, ..publish }, parts, cx)
     }
