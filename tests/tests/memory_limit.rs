@@ -3,6 +3,7 @@
 //! `LEVERET_ROUNDS` their number.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod connections;
 mod held;
 mod histories;
 mod links;

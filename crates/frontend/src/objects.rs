@@ -33,6 +33,12 @@ pub const CONSUMER_BYTES: usize = 640;
 /// The size up to which client properties need no charge, so that no ordinary login is refused.
 const UNCOUNTED_PROPERTIES_BYTES: usize = 4096;
 
+/// Returns the estimate for one copy of a connection's client properties.
+#[must_use]
+pub fn properties_bytes(properties: &Table) -> usize {
+    to_usize(footprint::table(properties))
+}
+
 /// Counts session states or scheduled messages that are about to be sent to queues, until a
 /// measurement includes them. The caller must hold no guard of the topology.
 ///
@@ -141,7 +147,7 @@ impl ObjectCharge {
         client: &ClientState,
         broker: &B,
     ) -> Result<(), ObjectRefusal> {
-        let bytes = to_usize(footprint::table(properties));
+        let bytes = properties_bytes(properties);
         if bytes <= UNCOUNTED_PROPERTIES_BYTES {
             return Ok(());
         }

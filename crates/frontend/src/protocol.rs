@@ -159,6 +159,12 @@ pub trait Protocol: Sized {
         0
     }
 
+    /// Returns the bytes of what it has built from its handshake, such as the client properties,
+    /// which can be many times the input. Called only until the connection is open.
+    fn handshake_bytes(&self) -> usize {
+        0
+    }
+
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.
     fn set_input_paused(&mut self, paused: bool);

@@ -72,6 +72,11 @@ pub trait Wire {
         0
     }
 
+    /// See [`Protocol::handshake_bytes`].
+    fn handshake_bytes(&self) -> usize {
+        0
+    }
+
     /// Handles any event but an alarm.
     fn event<B: Broker>(&mut self, event: Event, turn: &mut Turn<'_, B>);
 
@@ -424,6 +429,10 @@ impl<W: Wire> Protocol for Shell<W> {
 
     fn held_input_bytes(&self) -> usize {
         self.wire.held_input_bytes()
+    }
+
+    fn handshake_bytes(&self) -> usize {
+        self.wire.handshake_bytes()
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -5,6 +5,7 @@ pub mod connection_task;
 pub(crate) mod control_socket;
 mod cork;
 pub(crate) mod deadline;
+pub(crate) mod handshake_memory;
 pub mod http;
 pub(crate) mod late_changes;
 pub(crate) mod link_peer;

@@ -44,6 +44,8 @@ use tracing::{error, warn};
 use self::budget::BufferSizes;
 use crate::clock::Clock;
 use crate::monitor::resources;
+use crate::net::handshake_memory;
+use crate::net::listener::memory_wait;
 
 /// The exit code after a disk failure: `EX_IOERR` from sysexits.h, which a supervisor can
 /// distinguish from a configuration error.
@@ -419,6 +421,8 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let limits = budget::memory_limits(config, memory_total, is_member);
     let memory_bytes = budget::total_memory(config, memory_total);
     leveret_management::scale_to_memory(memory_bytes);
+    handshake_memory::scale_to_budget(limits.total);
+    memory_wait::set_memory(memory_bytes);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, memory_total) {

@@ -180,21 +180,19 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn note_input(&mut self, unparsed: usize) {
-        let input = self.connection.incomplete_input();
-        self.memory.note_input(
-            Budgets::of(&self.services.state),
-            self.handle.id,
-            input,
-            unparsed,
-            self.now,
-        );
+        // The listener bounds the input of a handshake.
+        if self.was_open {
+            let input = self.connection.incomplete_input();
+            let budgets = Budgets::of(&self.services.state);
+            self.memory.note_input(budgets, self.handle.id, input, unparsed, self.now);
+        }
     }
 
     #[inline(never)]
     fn reserve_memory(&mut self, unparsed: usize, now: Timestamp, waker: &Waker) {
         self.note_input(unparsed);
         let reader = Reader {
-            // The handshake has limits of its own, and a closing connection discards its input.
+            // A closing connection discards its input.
             wants_read: self.is_open() && self.wants_read(now),
             has_alarm: self.connection.state() == ConnectionState::Blocking,
             vhost: self.handle.opened_vhost(),

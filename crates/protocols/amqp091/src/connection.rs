@@ -24,6 +24,7 @@ use leveret_frontend::connection::{ConnectionCore, Login};
 use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::objects::ObjectCharge;
+use leveret_frontend::objects::properties_bytes;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionSettings,
@@ -221,6 +222,10 @@ impl Protocol for Connection {
 
     fn held_input_bytes(&self) -> usize {
         self.shared.buffered_bytes
+    }
+
+    fn handshake_bytes(&self) -> usize {
+        properties_bytes(&self.client_properties)
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -11,6 +11,7 @@ use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
 use leveret_frontend::contract::{Broker, Call, Event, Protocol, Report};
 use leveret_frontend::limits::{BUFFERED_INPUT_WAIT_MS, PAUSED_HEARTBEAT_MS};
 use leveret_frontend::memory::IncompleteInput;
+use leveret_frontend::objects::properties_bytes;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionCounters, ConnectionEnd, ConnectionInfo,
@@ -698,6 +699,11 @@ impl Protocol for Connection {
 
     fn held_input_bytes(&self) -> usize {
         self.shared.undecided.as_ref().map_or(0, |message| message.payload.len())
+    }
+
+    fn handshake_bytes(&self) -> usize {
+        let sessions = self.control.sessions.iter().map(|session| session.estimated_bytes());
+        properties_bytes(&self.shared.terms.client_properties) + sessions.sum::<usize>()
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -179,6 +179,10 @@ impl Link {
         charge.grow_for(self.identity.estimated_bytes, &cx.shared.client, &*cx.broker)
     }
 
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        self.identity.estimated_bytes
+    }
+
     pub(crate) fn is_charged(&self) -> bool {
         self.identity.charge.is_some()
     }

@@ -75,6 +75,11 @@ impl Amqp10Session {
         }
     }
 
+    /// Returns the estimate for the session and its links.
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        SESSION_BYTES + self.links.values().map(|link| link.estimated_bytes()).sum::<usize>()
+    }
+
     /// Charges the session, and the links that it had before the login. A refusal closes the
     /// connection.
     pub(crate) fn charge<B: Broker>(&mut self, cx: &Context<'_, B>) -> Handled {

@@ -8,6 +8,7 @@ use leveret_frontend::connection::Expiry;
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::memory::IncompleteInput;
+use leveret_frontend::objects::properties_bytes;
 use leveret_frontend::shell::{Halt, Shell, ShellState, Turn, Wire};
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
@@ -256,6 +257,10 @@ impl Wire for Stream {
 
     fn has_pending_work(&self, _inbox: &[u8]) -> bool {
         self.session().is_some()
+    }
+
+    fn handshake_bytes(&self) -> usize {
+        properties_bytes(&self.terms.client_properties)
     }
 
     fn incomplete_input(&self, inbox: &[u8], halt: Halt) -> IncompleteInput {

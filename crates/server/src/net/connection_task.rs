@@ -41,6 +41,7 @@ use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
 use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
+use crate::net::handshake_memory::{self, HandshakeCharge, Metered};
 use crate::net::port_sharing::{self, Arrival, Detection, SecondaryProtocol};
 use crate::net::send_timer::SendTimer;
 use crate::net::spool::{PROBE_BYTES, Proxied, READ_BYTES, Spool};
@@ -183,14 +184,14 @@ impl Transport for TlsStream<TcpStream> {
     }
 }
 
-impl Transport for TlsStream<Socket> {
+impl Transport for TlsStream<Metered<Socket>> {
     fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
         let (socket, tls) = self.get_mut();
-        flush_directly(socket.io(), tls)
+        flush_directly(socket.inner().io(), tls)
     }
 
     fn has_ended(&self) -> bool {
-        self.get_ref().0.is_read_closed()
+        self.get_ref().0.inner().is_read_closed()
     }
 }
 
@@ -300,6 +301,13 @@ pub(super) enum End {
     Secondary(usize),
 }
 
+/// The state of a connection that has not been open yet.
+#[derive(Default)]
+struct Handshake {
+    span_fields: SpanFields,
+    charge: HandshakeCharge,
+}
+
 struct Task<P: Protocol, S> {
     stream: S,
     session: ClientSession<P>,
@@ -319,8 +327,8 @@ struct Task<P: Protocol, S> {
     timer: Deadline,
     /// The deadline for writing the remaining output once the session is closed.
     lingers_until: Option<Timestamp>,
-    /// Fills in the log span. `None` once the connection is open.
-    handshake: Option<SpanFields>,
+    /// `None` once the connection is open.
+    handshake: Option<Handshake>,
     /// Whether the listener's plugin was disabled.
     is_retired: Option<Arc<AtomicBool>>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
@@ -347,7 +355,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             spool: None,
             timer: Deadline::default(),
             lingers_until: None,
-            handshake: Some(SpanFields::default()),
+            handshake: Some(Handshake::default()),
             is_retired: None,
             busy: false,
             secondaries: None,
@@ -438,13 +446,10 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             {
                 return Poll::Ready(end);
             }
-            if self.handshake.is_some() && self.session.is_open() {
-                // The plugin may have been disabled during this round.
-                if let Some(end) = self.refusal() {
-                    return Poll::Ready(end);
-                }
-                self.handshake = None;
-                log_open(peer, self.session.protocol(), self.session.protocol_name());
+            if self.handshake.is_some()
+                && let Err(end) = self.review_handshake(peer)
+            {
+                return Poll::Ready(end);
             }
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
@@ -460,6 +465,28 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Counts the memory of the handshake, or ends it if the connection has opened.
+    #[inline(never)]
+    fn review_handshake(&mut self, peer: &Peer) -> Result<(), End> {
+        let protocol = self.session.protocol();
+        if self.session.is_open() {
+            // The plugin may have been disabled during this round.
+            if let Some(end) = self.refusal() {
+                return Err(end);
+            }
+            self.handshake = None;
+            log_open(peer, protocol, self.session.protocol_name());
+        } else if let Some(handshake) = &mut self.handshake {
+            let received = protocol.counters().bytes_received as usize + self.pending.len();
+            if let Err(error) = handshake.charge.grow_to(received + protocol.handshake_bytes()) {
+                // The rest of its input must not complete the login.
+                self.has_pending_frames = false;
+                return Err(End::Io(error));
+            }
+        }
+        Ok(())
     }
 
     /// Ends a handshake whose plugin is disabled. The node closes the clients that have logged in.
@@ -478,8 +505,8 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Adds the user and vhost to the log span as the handshake reveals them.
     #[inline]
     fn update_span(&mut self, span: &Span) {
-        if let Some(fields) = &mut self.handshake {
-            fields.update(span, self.session.protocol());
+        if let Some(handshake) = &mut self.handshake {
+            handshake.span_fields.update(span, self.session.protocol());
         }
     }
 
@@ -528,7 +555,10 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         cx: &mut task::Context<'_>,
         now: Timestamp,
     ) -> Result<bool, End> {
-        let limit = self.session.read_limit();
+        let limit = match self.handshake {
+            Some(_) => self.session.read_limit().min(handshake_memory::READ_BYTES_MAX),
+            None => self.session.read_limit(),
+        };
         if limit == 0 {
             return Ok(false);
         }

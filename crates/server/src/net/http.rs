@@ -4,6 +4,7 @@
 
 use crate::monitor::resources;
 use crate::net::connection_task::Peer;
+use crate::net::handshake_memory::{Meter, Metered};
 use crate::net::listener::accept::{ConnectionSlots, unmapped};
 use crate::net::peekable::Peekable;
 use crate::net::proxy::Proxies;
@@ -94,8 +95,12 @@ pub(super) async fn serve_client<S: AsyncRead + AsyncWrite + Unpin + Send + 'sta
 ) {
     let stream = WriteTimeout::new(stream, SEND_TIMEOUT);
     let Some(tls) = tls else { return serve(stream, client, router, closing).await };
+    let stream = Metered::new(stream, Meter::default());
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-        Ok(Ok(stream)) => serve(stream, client, router, closing).await,
+        Ok(Ok(mut stream)) => {
+            stream.get_mut().0.end_handshake();
+            serve(stream, client, router, closing).await;
+        }
         Ok(Err(error)) => warn!(%client, %error, "TLS handshake failed"),
         Err(_) => warn!(%client, "TLS handshake timed out"),
     }
@@ -115,16 +120,20 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     mut closing: watch::Receiver<bool>,
 ) {
     let router = TowerToHyperService::new(router);
-    let stream = Peekable::new(stream);
+    let head_meter = Meter::default();
+    let stream = Peekable::new(Metered::new(stream, head_meter.clone()));
     let shared = stream.clone();
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);
         request.extensions_mut().insert(shared.clone());
         let method = request.method().clone();
         let uri = request.uri().clone();
+        let head_meter = head_meter.clone();
+        head_meter.suspend();
         let response = router.call(request);
         async move {
             response.await.inspect(|response| {
+                head_meter.restart();
                 let status = response.status().as_u16();
                 // The query and the headers are left out, because they can contain tokens.
                 debug!(%client, %method, path = &*redact_path(uri.path()), status, "HTTP request");

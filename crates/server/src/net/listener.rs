@@ -3,6 +3,7 @@
 
 pub mod accept;
 pub mod address;
+pub(crate) mod memory_wait;
 pub(crate) mod protocol;
 pub(crate) mod switch;
 

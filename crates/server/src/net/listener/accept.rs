@@ -4,6 +4,8 @@
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
+use crate::net::handshake_memory::{Meter, Metered};
+use crate::net::listener::memory_wait::wait_for_memory;
 use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
@@ -54,6 +56,10 @@ impl ConnectionSlots {
     #[must_use]
     pub fn n(&self) -> u32 {
         self.n
+    }
+
+    fn n_taken(&self) -> u64 {
+        u64::from(self.n) - self.free.available_permits() as u64
     }
 
     /// Waits until all connections have ended. The accept loops must be stopped first, because each
@@ -199,6 +205,7 @@ impl Acceptor {
         let mut last_full_warning = None;
         for n in 1_u64.. {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
+            wait_for_memory(port, || self.slots.n_taken()).await;
             let accepted = listener.accept().await;
             let start = |(stream, remote)| {
                 let peer = prepare(&stream, remote, options)?;
@@ -313,9 +320,11 @@ pub(super) async fn accept_tls(
     stream: Socket,
     peer: &mut Peer,
     tls: ClientAcceptor,
-) -> Option<TlsStream<Socket>> {
+) -> Option<TlsStream<Metered<Socket>>> {
+    let stream = Metered::new(stream, Meter::default());
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.acceptor.rustls.accept(stream)).await {
-        Ok(Ok(stream)) => {
+        Ok(Ok(mut stream)) => {
+            stream.get_mut().0.end_handshake();
             let mut session = tls.session_info(stream.get_ref().1);
             // rabbitmq: shows the client's session with the proxy rather than the proxy's own
             if let Some(forwarded) = peer.tls.take() {

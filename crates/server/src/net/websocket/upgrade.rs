@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 use super::{Framing, WebSocket};
 use crate::net::connection_log;
 use crate::net::connection_task::{Peer, Transport};
+use crate::net::handshake_memory::HandshakeCharge;
 
 /// The time for the whole request to arrive, after which the connection is closed.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -196,6 +197,7 @@ async fn read_request(
     stream: &mut Box<dyn Transport>,
     mut request: Vec<u8>,
 ) -> Result<Vec<u8>, UpgradeError> {
+    let mut charge = HandshakeCharge::default();
     let mut unsearched = 0;
     let mut buffer = [0; 1024];
     loop {
@@ -209,6 +211,7 @@ async fn read_request(
         if request[unsearched..].windows(3).any(is_empty_line) {
             return Ok(request);
         }
+        charge.grow_to(request.len())?;
         let n = match stream.read(&mut buffer).await {
             Ok(0) | Err(_) if request.is_empty() => return Err(UpgradeError::HealthCheck),
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

@@ -1,0 +1,217 @@
+//! Bounds the memory that clients hold before their login: in a TLS handshake, a WebSocket upgrade,
+//! the handshake of a protocol, or the head of an HTTP request.
+//!
+//! This total is separate from the node's memory budget, so such clients cannot make others wait.
+//! They do not wait either: a handshake that does not fit is closed.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The bytes of a handshake that need no room. An ordinary login therefore always passes.
+const FREE_BYTES: usize = 4096;
+
+/// The most bytes per read. Input behind a login then stays in the socket, and the buffer of an
+/// HTTP connection, which grows with its reads, stays small.
+pub(super) const READ_BYTES_MAX: usize = 16 * 1024;
+
+/// The divisor of the memory budget that gives the room for all handshakes.
+const BUDGET_SHARE: usize = 2;
+
+/// The room for the handshakes of all listeners.
+static ROOM: Room = Room::new(usize::MAX);
+
+/// Fits the room for handshakes to a memory budget of `budget_bytes`.
+pub(crate) fn scale_to_budget(budget_bytes: usize) {
+    ROOM.limit.store(budget_bytes / BUDGET_SHARE, Ordering::Relaxed);
+}
+
+struct Room {
+    used: AtomicUsize,
+    limit: AtomicUsize,
+}
+
+impl Room {
+    const fn new(limit: usize) -> Self {
+        Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit) }
+    }
+}
+
+/// The largest size that one handshake has had. It counts until this is dropped.
+pub(super) struct HandshakeCharge {
+    room: &'static Room,
+    bytes: usize,
+}
+
+impl Default for HandshakeCharge {
+    fn default() -> Self {
+        Self { room: &ROOM, bytes: 0 }
+    }
+}
+
+impl HandshakeCharge {
+    /// Records that the handshake holds `held_bytes`. After an error the caller must close it.
+    pub(super) fn grow_to(&mut self, held_bytes: usize) -> io::Result<()> {
+        let further = held_bytes.saturating_sub(FREE_BYTES + self.bytes);
+        if further == 0 {
+            return Ok(());
+        }
+        self.bytes += further;
+        let used = self.room.used.fetch_add(further, Ordering::Relaxed) + further;
+        let limit = self.room.limit.load(Ordering::Relaxed);
+        if used > limit {
+            return Err(io::Error::other(format!(
+                "clients that have not logged in hold all {limit} bytes of memory for handshakes"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for HandshakeCharge {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.room.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Counts what a [`Metered`] stream reads.
+#[derive(Clone, Default)]
+pub(super) struct Meter(Arc<Mutex<Count>>);
+
+#[derive(Default)]
+struct Count {
+    charge: HandshakeCharge,
+    read_bytes: usize,
+    is_suspended: bool,
+}
+
+impl Meter {
+    /// Stops counting, because the input has a bound of its own. The charge stays.
+    pub(super) fn suspend(&self) {
+        self.0.lock().is_suspended = true;
+    }
+
+    /// Counts further input as a new handshake that reuses the memory of the last.
+    pub(super) fn restart(&self) {
+        let mut count = self.0.lock();
+        count.read_bytes = 0;
+        count.is_suspended = false;
+    }
+
+    fn add(&self, bytes: usize) -> io::Result<()> {
+        let count = &mut *self.0.lock();
+        if count.is_suspended {
+            return Ok(());
+        }
+        count.read_bytes += bytes;
+        count.charge.grow_to(count.read_bytes)
+    }
+}
+
+/// A stream whose input counts as a handshake. A read fails if that has no room.
+pub(crate) struct Metered<S> {
+    stream: S,
+    meter: Option<Meter>,
+}
+
+impl<S> Metered<S> {
+    pub(super) fn new(stream: S, meter: Meter) -> Self {
+        Self { stream, meter: Some(meter) }
+    }
+
+    /// Lets all further input pass.
+    pub(super) fn end_handshake(&mut self) {
+        self.meter = None;
+    }
+
+    pub(super) fn inner(&self) -> &S {
+        &self.stream
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { stream, meter } = &mut *self;
+        let Some(meter) = meter else { return Pin::new(stream).poll_read(cx, buffer) };
+        let room_bytes = buffer.remaining().min(READ_BYTES_MAX);
+        let mut room = ReadBuf::new(buffer.initialize_unfilled_to(room_bytes));
+        ready!(Pin::new(stream).poll_read(cx, &mut room))?;
+        let n = room.filled().len();
+        meter.add(n)?;
+        buffer.advance(n);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_growth_beyond_the_free_bytes_needs_room() {
+        static SMALL: Room = Room::new(100);
+        let [mut first, mut second, mut third] =
+            [(); 3].map(|()| HandshakeCharge { room: &SMALL, bytes: 0 });
+        assert!(first.grow_to(FREE_BYTES + 100).is_ok());
+        assert!(second.grow_to(FREE_BYTES).is_ok());
+        assert!(second.grow_to(FREE_BYTES + 1).is_err());
+        assert!(first.grow_to(FREE_BYTES + 100).is_ok());
+        drop((first, second));
+        assert!(third.grow_to(FREE_BYTES + 100).is_ok());
+    }
+
+    #[test]
+    fn meter_counts_the_largest_head_and_no_body() {
+        static SMALL: Room = Room::new(100);
+        let meter = Meter::default();
+        meter.0.lock().charge.room = &SMALL;
+        for _ in 0..3 {
+            assert!(meter.add(FREE_BYTES + 100).is_ok());
+            meter.suspend();
+            assert!(meter.add(1 << 20).is_ok());
+            meter.restart();
+        }
+        assert!(meter.add(FREE_BYTES + 101).is_err());
+    }
+}

@@ -1,0 +1,174 @@
+//! Tests the memory of many connections: before their login, at rest, and after a large message.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+use leveret_tests::{Client, TIMEOUT, eventually, free_address};
+
+use super::nodes::Nodes;
+use super::{MIB, SMALL_LIMIT};
+
+const STOMP_CONNECT: &[u8] = b"CONNECT\naccept-version:1.2\nhost:/\n\n\0";
+
+/// A CONNECT of MQTT 5 with a clean start, no keep-alive and an empty client id.
+const MQTT_CONNECT: &[u8] = b"\x10\x0d\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x00";
+
+#[test]
+fn unfinished_stomp_logins_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    leave_unfinished(&nodes, nodes.first().stomp, 3000, &padded(b"CONNECT\nlogin:", 60_000));
+}
+
+#[test]
+fn unfinished_mqtt_logins_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    leave_unfinished(&nodes, nodes.first().mqtt, 3000, &padded(b"\x10\xe8\xfb\x03", 60_000));
+}
+
+#[test]
+fn unfinished_websocket_upgrades_raise_no_alarm() {
+    let address = free_address();
+    let listener = [("LEVERET_WEB_STOMP_LISTEN", address.to_string())];
+    let Some(nodes) = Nodes::start_with(1, SMALL_LIMIT, &listener) else { return };
+    leave_unfinished(&nodes, address, 5000, &padded(b"GET /ws HTTP/1.1\r\nCookie: ", 30_000));
+}
+
+#[test]
+fn unfinished_http_heads_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT / 2) else { return };
+    let address = nodes.brokers()[0].management();
+    leave_unfinished(&nodes, address, 250, &padded(b"GET / HTTP/1.1\r\nCookie: ", 400_000));
+}
+
+#[test]
+fn decoded_client_properties_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let long = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes(), bytes].concat();
+    let voids = long(&[&b"\x01vA"[..], &long(&[b'V'; 3000])].concat());
+    let login = [&b"\x05PLAIN"[..], &long(b"\0guest\0guest"), b"\x05en_US"].concat();
+    let start_ok = long(&[&[0, 10, 0, 11][..], &voids, &login].concat());
+    let input = [&b"AMQP\0\0\x09\x01\x01\0\0"[..], &start_ok, b"\xce"].concat();
+    leave_unfinished(&nodes, nodes.first().amqp, 2000, &input);
+}
+
+#[test]
+fn new_clients_wait_while_connections_fill_the_memory() {
+    let Some(nodes) = Nodes::start(1, 64 * MIB) else { return };
+    let broker = nodes.brokers()[0];
+    let mut sockets = Vec::new();
+    while !broker.log().contains("memory is nearly full; new clients wait") {
+        assert!(sockets.len() < 7000, "{}", broker.log());
+        sockets.extend((0..100).map(|_| open(nodes.first().stomp, STOMP_CONNECT)));
+    }
+    let mut waiting = open(nodes.first().stomp, STOMP_CONNECT);
+    drop(sockets);
+    read_stomp(&mut waiting, "CONNECTED");
+}
+
+#[test]
+fn stomp_connections_keep_no_large_headers() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let head = padded(b"SEND\ndestination:/topic/t\nreceipt:r\nnote:", 60_000);
+    let send = [&head[..], b"\n\n\0"].concat();
+    let publish = |_| {
+        let mut socket = open(nodes.first().stomp, STOMP_CONNECT);
+        read_stomp(&mut socket, "CONNECTED");
+        socket.write_all(&send).unwrap();
+        read_stomp(&mut socket, "RECEIPT");
+        socket
+    };
+    let _idle = Vec::from_iter((0..2000).map(publish));
+    nodes.check_no_alarm();
+}
+
+#[test]
+fn mqtt_connections_keep_no_large_topics() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let publish = |_| {
+        let mut socket = connect_mqtt(&nodes);
+        assert_eq!(publish_long_topic(&mut socket, &[]), PUBACK);
+        socket
+    };
+    let _idle = Vec::from_iter((0..1500).map(publish));
+    nodes.check_no_alarm();
+}
+
+#[test]
+fn mqtt_topic_aliases_count_as_objects() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let bound = r#"{"value": {"connection-client-bytes": 150000}}"#;
+    assert_eq!(nodes.http().request("PUT", "/api/global-parameters/vhost_bounds", bound).0, 201);
+    let mut socket = connect_mqtt(&nodes);
+    let answers = [1, 1, 2, 2, 3].map(|alias| publish_long_topic(&mut socket, &[0x23, 0, alias]));
+    assert_eq!(answers, [PUBACK, PUBACK, PUBACK, PUBACK, DISCONNECT]);
+    drop(socket);
+    eventually("the log names the bound", TIMEOUT, || {
+        nodes.brokers()[0].log().contains("connection-client-bytes").then_some(())
+    });
+}
+
+/// Opens `n` sockets, then sends `input` on each, and waits until the broker has closed the last.
+fn leave_unfinished(nodes: &Nodes, address: SocketAddr, n: usize, input: &[u8]) {
+    let mut sockets = Vec::from_iter((0..n).map(|_| open(address, b"")));
+    for socket in &mut sockets {
+        // The broker may close it halfway.
+        let _ = socket.write_all(input);
+    }
+    Client::connect(nodes.brokers()[0]).close();
+    let _ = sockets[n - 1].read_to_end(&mut Vec::new());
+    nodes.check_peaks();
+    nodes.check_no_alarm();
+}
+
+fn padded(start: &[u8], n_further: usize) -> Vec<u8> {
+    [start, &vec![b'x'; n_further]].concat()
+}
+
+fn open(address: SocketAddr, input: &[u8]) -> TcpStream {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.write_all(input).unwrap();
+    socket
+}
+
+fn read_stomp(socket: &mut TcpStream, command: &str) {
+    let mut frame = Vec::new();
+    while !frame.contains(&0) {
+        let mut piece = [0; 512];
+        let n = socket.read(&mut piece).unwrap();
+        assert_ne!(n, 0);
+        frame.extend_from_slice(&piece[..n]);
+    }
+    let frame = String::from_utf8_lossy(&frame);
+    assert!(frame.trim_start().starts_with(command), "{frame}");
+}
+
+const CONNACK: u8 = 0x20;
+const PUBACK: u8 = 0x40;
+const DISCONNECT: u8 = 0xe0;
+
+fn connect_mqtt(nodes: &Nodes) -> TcpStream {
+    let mut socket = open(nodes.first().mqtt, MQTT_CONNECT);
+    assert_eq!(read_mqtt(&mut socket), CONNACK);
+    socket
+}
+
+/// Publishes to a topic of 60 kB with QoS 1, and returns the type of the answer.
+fn publish_long_topic(socket: &mut TcpStream, properties: &[u8]) -> u8 {
+    let topic = padded(&60_000_u16.to_be_bytes(), 60_000);
+    let rest = [&topic[..], &[0, 1, properties.len() as u8], properties].concat();
+    let len = rest.len();
+    let head = [0x32, len as u8 | 0x80, (len >> 7) as u8 | 0x80, (len >> 14) as u8];
+    socket.write_all(&[&head[..], &rest].concat()).unwrap();
+    read_mqtt(socket)
+}
+
+/// Returns the type of the next packet, and discards a rest below 128 bytes.
+fn read_mqtt(socket: &mut TcpStream) -> u8 {
+    let mut head = [0; 2];
+    socket.read_exact(&mut head).unwrap();
+    if head[1] < 0x80 {
+        socket.read_exact(&mut vec![0; head[1].into()]).unwrap();
+    }
+    head[0]
+}
