@@ -20,7 +20,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use leveret_tests::codec::PropertiesWriter;
+use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::series::metrics;
 use leveret_tests::tx;
 use leveret_tests::{
@@ -156,10 +156,9 @@ fn transaction_of_shared_bodies_reaches_different_subsets_of_many_queues() {
     commit_widely(PERSISTENT, 4 * KIB, |key, queue| queue % 10 != key && queue / 10 != key);
 }
 
-#[test]
-fn small_messages_reach_thousands_of_queues() {
-    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
-    let names = Vec::from_iter((0..5000).map(|n| format!("q{n}")));
+/// Binds the new queues `q0`, `q1` and so on to `amq.fanout`.
+fn bind_widely(nodes: &Nodes, n_queues: usize) {
+    let names = Vec::from_iter((0..n_queues).map(|n| format!("q{n}")));
     let queues = names.iter().map(|name| json!({"vhost": "/", "name": name, "durable": true}));
     let bindings = names.iter().map(|name| {
         json!({
@@ -172,6 +171,34 @@ fn small_messages_reach_thousands_of_queues() {
     });
     let all = json!({"queues": Vec::from_iter(queues), "bindings": Vec::from_iter(bindings)});
     assert_eq!(nodes.http().request("POST", "/api/definitions", &all.to_string()).0, 204);
+}
+
+#[test]
+fn message_whose_copies_exceed_the_memory_is_refused() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, 2000);
+    let mut headers = Vec::new();
+    TableWriter::new(&mut headers).string("note", "n".repeat(120_000));
+    let properties = PropertiesWriter { headers: Some(&headers), ..PropertiesWriter::default() };
+    let large_headers = Outgoing::new("amq.fanout", "", Vec::new()).with(&properties);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.publish(1, &large_headers);
+    assert!(client.closed().text.contains("in each of 2000 queues"));
+    // The remedy works, and leaves the route in the cache.
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("amq.fanout", "", headers.clone()));
+    client.publish(1, &large_headers);
+    assert_eq!(client.closed().code, 406);
+    let ends = ["q0".to_owned(), "q1999".to_owned()];
+    await_lengths(&mut Client::connect(nodes.brokers()[0]), &ends, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn small_messages_reach_thousands_of_queues() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, 5000);
     let persistent = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
     let message = Outgoing::new("amq.fanout", "", vec![7; 1000]).with(&persistent);
     let mut publishers = [(); 2].map(|()| Client::connect(nodes.brokers()[0]));

@@ -91,6 +91,12 @@ impl MemoryLimits {
         3 * self.total
     }
 
+    /// Returns the most that the copies of one message may take: three quarters of the memory,
+    /// since the overdraft is an eighth.
+    pub(crate) fn copies_max(self) -> usize {
+        self.overdraft.saturating_mul(6)
+    }
+
     /// Returns the size of the largest message that needs no turn.
     #[must_use]
     pub fn largest_without_turn(self) -> usize {

@@ -2,7 +2,7 @@
 //! act only between turns.
 
 use leveret_model::exchange::rules::RuleCopy;
-use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
+use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, NewRecord};
 
 use crate::broker::Broker;
 use crate::limits::ROUTED_PER_TURN_MAX;
@@ -86,6 +86,31 @@ impl TurnBudget {
     pub(crate) fn routed(&self) -> u64 {
         self.routed
     }
+}
+
+/// Refuses a message whose copies cannot fit the memory. One turn makes all of them, and the queues
+/// share only a body by reference.
+#[inline]
+pub(crate) fn check_fan_out(
+    record: &NewRecord<'_>,
+    n_queues: usize,
+    broker: &impl Broker,
+) -> Result<(), BrokerError> {
+    if n_queues <= 1 {
+        return Ok(());
+    }
+    let bytes = record.stored_len() + broker.sections().as_bytes().len();
+    let max = broker.environment().memory.limits().copies_max().max(COPIED_BYTES_MAX);
+    if n_queues * bytes > max { Err(fan_out_error(bytes, n_queues, max)) } else { Ok(()) }
+}
+
+#[cold]
+fn fan_out_error(bytes: usize, n_queues: usize, max: usize) -> BrokerError {
+    let text = format!(
+        "the message needs {bytes} bytes in each of {n_queues} queues, and the node's memory \
+         limit allows {max} bytes for all; move its properties and headers into the body"
+    );
+    BrokerError::Validation(text.into())
 }
 
 /// Returns the memory of a message in `n_queues` queues, and of the copies that rules have made.

@@ -23,7 +23,7 @@ use crate::broker::{Broker, Report, Screening, Watchers};
 use crate::client::{ClientState, Scratch};
 use crate::error::PublishError;
 use crate::route_cache::RouteCache;
-use crate::turn_budget::{copy_bytes, fan_out_bytes};
+use crate::turn_budget::{check_fan_out, copy_bytes, fan_out_bytes};
 
 impl Publisher {
     /// Checks, in order: write permission, that the exchange exists, that it is not internal, and
@@ -109,6 +109,13 @@ impl Publisher {
             targets.extend(more);
             targets.sort_unstable();
             targets.dedup();
+        }
+        let n_copies = targets.len() + routed.copies().len();
+        if let Err(error) = check_fan_out(&record, n_copies, context.broker) {
+            if let Some(ticket) = screening.ticket {
+                context.broker.track(ticket, 0, None);
+            }
+            return Err(error.into());
         }
         let key = route_key(message, &context.hooks);
         if traced || checked.is_sampled {
