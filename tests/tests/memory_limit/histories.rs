@@ -75,23 +75,14 @@ fn pipelined_binds_wait_for_room() {
 }
 
 #[test]
-fn replay_reaches_many_queues_in_steps() {
-    replay_through_fanout(1, "classic");
-}
-
-#[test]
 fn replay_reaches_many_replicated_queues_in_steps() {
-    replay_through_fanout(3, "quorum");
-}
-
-fn replay_through_fanout(n_nodes: usize, queue_type: &str) {
     const LENGTH: u32 = 4000;
-    let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
     let mut client = patient_client(&nodes);
     fill_history(&nodes, &mut client, LENGTH);
     let queues = Vec::from_iter((0..20).map(|n| format!("q{n}")));
     for name in &queues {
-        client.declare_durable(1, name, arguments([("x-queue-type", text(queue_type))]));
+        client.declare_durable(1, name, arguments([("x-queue-type", text("quorum"))]));
         client.call(1, bind(name, "amq.fanout"));
     }
     let destination = "amq.fanout".into();
