@@ -183,8 +183,11 @@ impl Router {
     }
 
     fn is_backlog_full(&self, cell: &QueueCell) -> bool {
-        let bytes_max = self.state.journal().scale_to_memory(Limits::get().own_backlog_bytes);
-        self.origin.publishes().own_backlog(cell.id) >= bytes_max
+        self.origin.publishes().own_backlog(cell.id) >= self.backlog_bytes_max()
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        self.state.journal().scale_to_memory(Limits::get().own_backlog_bytes)
     }
 
     fn send_to(&self, targets: &Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {

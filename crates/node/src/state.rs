@@ -319,8 +319,7 @@ impl NodeState {
         &self.exchanges
     }
 
-    /// Returns what waits for the replays of recent histories.
-    #[inline]
+    /// Returns the binds that wait for the replay of a recent history.
     pub(crate) fn replay_holds(&self) -> &ReplayHolds {
         &self.replay_holds
     }

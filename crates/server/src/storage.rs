@@ -451,7 +451,7 @@ pub(crate) async fn with_replays<T>(
         if let Ok(result) = tokio::time::timeout(budget.check_interval(), &mut import).await {
             return result;
         }
-        if node.resources().n_unreplayed() > 0 {
+        if node.resources().is_replaying() {
             node.limit_memory(budget.messages as usize);
             node.resources().continue_replays(clock.now());
         }

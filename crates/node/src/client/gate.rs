@@ -36,18 +36,6 @@ pub(super) fn turn_bytes_max(state: &NodeState) -> usize {
     if lacks_room { full.div_ceil(SHORT_TURN_DIVISOR) } else { full }
 }
 
-/// Returns whether a connection could overtake the replay of a recent history. One that has only
-/// consumed so far goes on.
-#[cold]
-fn awaits_replay(connection: &impl Protocol, handle: &ConnectionHandle, state: &NodeState) -> bool {
-    let messages = connection.counters().messages;
-    let n_received =
-        messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack;
-    let holds = state.replay_holds();
-    let may_publish = messages.publish > 0 || n_received == 0;
-    holds.has_any() && may_publish && holds.holds_vhost(handle.opened_vhost())
-}
-
 /// A connection's use of its allowance.
 #[derive(Default)]
 pub(super) struct PublishGate {
@@ -81,10 +69,7 @@ impl PublishGate {
         let pressure = state.journal().pressure();
         let arriving = || connection.incomplete_input().largest;
         let is_heavy = || self.published >= ALLOWANCE_BYTES || arriving() >= ARRIVING_BYTES_MAX;
-        let is_short = pressure.is_overrun() || state.replay_holds().has_any();
-        if is_short
-            && (is_heavy() || pressure.stops_all() || awaits_replay(connection, handle, state))
-        {
+        if pressure.is_overrun() && (is_heavy() || pressure.stops_all()) {
             return true;
         }
         let memory = state.memory();

@@ -63,13 +63,20 @@ impl<'a> Resources<'a> {
     pub fn limit_histories(self, watermark: u64, resident: u64, now: Timestamp) {
         let exchanges = self.state.exchanges();
         let histories = exchanges.history_bytes() as u64;
-        let is_replaying = self.state.replay_holds().has_any();
+        let is_replaying = self.is_replaying();
         let reading = HistoryReading { histories, resident, watermark, is_replaying };
         exchanges.limit_histories(reading, now);
-        if exchanges.are_histories_blamed() {
+        let journal = self.state.journal();
+        if exchanges.are_histories_blamed() && !journal.has_paging_request() {
             // Unlike an eviction, that loses nothing.
-            self.state.journal().request_paging(self.state.journal().step_bytes());
+            journal.request_paging(journal.step_bytes());
         }
+    }
+
+    /// Returns whether a bind waits for the replay of a recent history.
+    #[must_use]
+    pub fn is_replaying(self) -> bool {
+        self.state.replay_holds().has_any()
     }
 
     /// Returns the number of messages of recent histories that wait to be replayed.

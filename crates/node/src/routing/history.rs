@@ -1,9 +1,9 @@
 //! Replays the messages of a recent-history exchange to a new binding.
 //!
 //! A replay that fits in one step runs as part of its bind. Any other runs in steps, as the node
-//! has room for the copies. Until it ends, `ReplayHolds` keeps later messages from overtaking it.
+//! has room for the copies. Its bind is answered at its end, so later publishes follow it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,14 +17,10 @@ use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
 use super::{BROKER, InternalMessage, Router};
-use crate::state::{AT_ONCE, Armed, HoldNumber, LetterRoom, QueueCell, Timer, Turn};
+use crate::state::{AT_ONCE, Armed, HoldNumber, LetterRoom, Timer, Turn};
 
 /// The time between two looks for room, in milliseconds.
 const RETRY_MS: u64 = 5;
-
-/// The time without progress after which replays hold nobody back, in milliseconds. They may be
-/// waiting for an unavailable queue.
-const STALLED_MS: u64 = 5_000;
 
 /// Recent messages for a new binding.
 pub(crate) struct Replay {
@@ -51,14 +47,14 @@ pub(super) struct ReplayLine {
 
 struct SteppedReplay {
     replay: Replay,
+    /// The replay ends early if this is removed.
+    binding: BindingSpec,
     hold: HoldNumber,
     n_sent: usize,
     /// The queues that it has published to.
-    reached: BTreeMap<QueueId, Arc<QueueCell>>,
+    reached: BTreeSet<QueueId>,
     /// The time of its last publish.
     sent_at: Timestamp,
-    /// The time of the last publish of any replay, or of its own first step.
-    progress_at: Option<Timestamp>,
 }
 
 impl Router {
@@ -103,11 +99,11 @@ impl Router {
         let hold = self.state.replay_holds().begin(spec);
         line.waiting.lock().push(SteppedReplay {
             replay,
+            binding: spec.clone(),
             hold,
             n_sent: 0,
-            reached: BTreeMap::new(),
+            reached: BTreeSet::new(),
             sent_at: Timestamp(0),
-            progress_at: None,
         });
         self.state.timers().arm(Timer::Replays, &line.armed, Some(AT_ONCE));
         None
@@ -150,7 +146,7 @@ impl Router {
         replay: &Replay,
         n: usize,
         turn: &mut Turn<'_>,
-    ) -> SmallVec<[Arc<QueueCell>; 2]> {
+    ) -> SmallVec<[QueueId; 2]> {
         let now = turn.now;
         let retained = replay.message(n);
         match &replay.to {
@@ -158,7 +154,7 @@ impl Router {
                 let Some(cell) = self.state.queues().get(*id) else { return SmallVec::new() };
                 let block = retained.to_replay_block(now);
                 self.publish_each(&cell, std::iter::once(block), None, Attempt::Final, turn);
-                SmallVec::from_iter([cell])
+                SmallVec::from_iter([*id])
             }
             ReplayTo::Exchange(name) => {
                 let block = retained.to_replay_block(now);
@@ -167,7 +163,7 @@ impl Router {
                 let screening = Screening::default();
                 let targets = self.targets(&replay.vhost, &message, |_| true, screening, now);
                 self.send_to(&targets, &message, turn);
-                targets.cells
+                targets.cells.iter().map(|cell| cell.id).collect()
             }
         }
     }
@@ -185,36 +181,37 @@ impl Router {
         let mut all = std::mem::take(&mut *line.waiting.lock());
         let step_bytes = self.state.journal().step_bytes();
         let mut bytes = 0;
+        for unbound in all.extract_if(.., |it| !self.state.topology().read().is_bound(&it.binding))
+        {
+            self.end_replay(&unbound);
+        }
         for stepped in &mut all {
             while bytes < step_bytes && !stepped.is_sent() && self.has_room_for(stepped) {
                 bytes += self.advance(stepped, turn);
             }
         }
         self.state.finish(turn);
-        let has_progress = bytes > 0;
-        all.retain_mut(|stepped| {
-            if has_progress {
-                stepped.progress_at = Some(now);
-            }
-            let is_stalled = now.since(*stepped.progress_at.get_or_insert(now)) >= STALLED_MS;
-            let is_done = stepped.is_sent() && self.is_confirmed(stepped);
-            if is_done || is_stalled {
-                self.state.replay_holds().end(stepped.hold);
-            }
-            !is_done
-        });
+        for done in all.extract_if(.., |it| it.is_sent() && self.is_confirmed(it)) {
+            self.end_replay(&done);
+        }
         if !all.is_empty() {
             line.waiting.lock().splice(..0, all);
-            let next = if has_progress { now } else { now.plus(RETRY_MS) };
+            let next = if bytes > 0 { now } else { now.plus(RETRY_MS) };
             self.state.timers().arm(Timer::Replays, &line.armed, Some(next));
         }
     }
 
+    fn end_replay(&self, stepped: &SteppedReplay) {
+        let n_unsent = stepped.replay.messages.len() - stepped.n_sent;
+        self.replays.n_unsent.fetch_sub(n_unsent as u64, Ordering::Relaxed);
+        self.state.replay_holds().end(stepped.hold);
+    }
+
     /// Publishes the next message, and returns the size of its copies.
     fn advance(&self, stepped: &mut SteppedReplay, turn: &mut Turn<'_>) -> usize {
-        let cells = self.replay_message(&stepped.replay, stepped.n_sent, turn);
-        let bytes = stepped.replay.message(stepped.n_sent).memory() * cells.len().max(1);
-        stepped.reached.extend(cells.into_iter().map(|cell| (cell.id, cell)));
+        let queues = self.replay_message(&stepped.replay, stepped.n_sent, turn);
+        let bytes = stepped.replay.message(stepped.n_sent).memory() * queues.len().max(1);
+        stepped.reached.extend(queues);
         stepped.n_sent += 1;
         stepped.sent_at = turn.now;
         self.replays.n_unsent.fetch_sub(1, Ordering::Relaxed);
@@ -224,19 +221,17 @@ impl Router {
     /// A replay waits for other nodes only if its own queues have publishes to confirm.
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
-        let is_behind = |cell: &Arc<QueueCell>| match room.has_too_much_unstored() {
-            true => self.origin.publishes().own_backlog(cell.id) > 0,
-            false => self.is_backlog_full(cell),
-        };
+        let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };
+        let is_behind = |id: &QueueId| self.origin.publishes().own_backlog(*id) >= backlog_max;
         !room.are_queues_full()
             && !self.state.letter_throttle().is_disk_exhausted()
-            && !stepped.reached.values().any(is_behind)
+            && !stepped.reached.iter().any(is_behind)
     }
 
     /// A client's publish can overtake those that are still on their way to another node.
     fn is_confirmed(&self, stepped: &SteppedReplay) -> bool {
         let publishes = self.origin.publishes();
-        !stepped.reached.keys().any(|id| publishes.has_unconfirmed_from(*id, stepped.sent_at))
+        !stepped.reached.iter().any(|id| publishes.has_unconfirmed_from(*id, stepped.sent_at))
     }
 }
 

@@ -44,9 +44,9 @@ impl HistoryLimit {
         let harmless = watermark.saturating_sub(idle).saturating_mul(HARMLESS_PERCENT) / 100;
         let excess = resident.saturating_sub(watermark);
         let is_blamed = histories > harmless && (1..histories).contains(&excess);
-        if !is_blamed || is_replaying {
+        if !is_blamed {
             self.blamed_since = None;
-        } else if now.since(*self.blamed_since.get_or_insert(now)) >= LASTING_MS {
+        } else if now.since(*self.blamed_since.get_or_insert(now)) >= LASTING_MS && !is_replaying {
             self.bytes = 0;
             self.blamed_since = None;
             self.has_caused_alarm = true;

@@ -1,8 +1,6 @@
-//! What waits for the unfinished replays of recent histories, so that it does not overtake them:
-//! the answers to their binds, and the connections of their vhosts.
+//! Holds the answer to a bind until its recent history has been replayed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_engine::BindingSpec;
 use parking_lot::Mutex;
@@ -17,8 +15,6 @@ type Answer = Box<dyn FnOnce() + Send>;
 pub(crate) struct ReplayHolds {
     /// No other lock is taken under this one.
     inner: Mutex<Inner>,
-    /// Whether there is a hold. Written under the lock.
-    has_any: AtomicBool,
 }
 
 #[derive(Default)]
@@ -48,30 +44,21 @@ impl ReplayHolds {
         inner.last_number += 1;
         let number = inner.last_number;
         inner.holds.insert(number, Hold { binding: binding.clone(), answers: Vec::new() });
-        self.has_any.store(true, Ordering::Relaxed);
         number
     }
 
-    /// Ends a hold, unless it has ended, and gives its answers. The caller holds no lock.
+    /// Ends a hold, and gives its answers. The caller holds no lock.
     pub(crate) fn end(&self, number: HoldNumber) {
-        let mut inner = self.inner.lock();
-        let Some(hold) = inner.holds.remove(&number) else { return };
-        self.has_any.store(!inner.holds.is_empty(), Ordering::Relaxed);
-        drop(inner);
+        let hold = self.inner.lock().holds.remove(&number).expect("a hold ends once");
         hold.answers.into_iter().for_each(|answer| answer());
     }
 
-    #[inline]
     pub(crate) fn has_any(&self) -> bool {
-        self.has_any.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn holds_vhost(&self, vhost: &str) -> bool {
-        self.inner.lock().holds.values().any(|hold| *hold.binding.vhost == *vhost)
+        !self.inner.lock().holds.is_empty()
     }
 
     pub(crate) fn holds_answer(&self, binding: &BindingSpec) -> bool {
-        self.has_any() && self.inner.lock().holds.values().any(|hold| hold.is_for(binding))
+        self.inner.lock().holds.values().any(|hold| hold.is_for(binding))
     }
 
     /// Calls `answer` when the binding's replay has ended, or at once if it has none.

@@ -42,37 +42,35 @@ fn set_room(broker: &Standalone, room: i64) {
 }
 
 #[test]
-fn replay_waits_for_room_and_is_not_overtaken() {
+fn only_its_bind_waits_for_a_replay_without_room() {
     let (mut broker, queue) = with_long_history();
     let mut publisher = broker.connect();
     set_room(&broker, 1_000_000);
     let is_answered = begin_bind(&broker);
-    publisher.publish("x", "", &[("n", Value::Long(LENGTH))]);
-    assert!(!publisher.send(broker.now));
-    broker.pass(1000);
+    assert!(publisher.publish("", "none", &[]).send(broker.now));
+    broker.pass(60_000);
     assert!((1..=100).contains(&n_ready(&broker.node, queue)));
-    assert!(!publisher.send(broker.now) && !is_answered.load(Ordering::SeqCst));
+    assert!(!is_answered.load(Ordering::SeqCst));
 
     set_room(&broker, i64::MAX);
     broker.pass(1000);
-    assert!(publisher.send(broker.now) && is_answered.load(Ordering::SeqCst));
+    assert!(is_answered.load(Ordering::SeqCst));
+    publisher.publish("x", "", &[("n", Value::Long(LENGTH))]).flush(broker.now);
     broker.sync();
     assert_eq!(take_numbers(&broker, queue), Vec::from_iter(0..=LENGTH));
 }
 
 #[test]
-fn stalled_replay_holds_nobody_back_and_loses_nothing() {
+fn unbind_ends_a_replay() {
     let (mut broker, queue) = with_long_history();
-    let mut publisher = broker.connect();
     set_room(&broker, -1);
     let is_answered = begin_bind(&broker);
-    broker.pass(10_000);
-    assert!(publisher.publish("", "none", &[]).send(broker.now));
-    assert!(is_answered.load(Ordering::SeqCst));
-
+    let Command::Bind(spec) = bind("x", "q") else { unreachable!() };
+    broker.apply(Command::Unbind(spec));
     set_room(&broker, i64::MAX);
     broker.pass(1000);
-    assert_eq!(take_numbers(&broker, queue), Vec::from_iter(0..LENGTH));
+    assert!(is_answered.load(Ordering::SeqCst));
+    assert_eq!(n_ready(&broker.node, queue), 0);
     assert_eq!(broker.node.resources().n_unreplayed(), 0);
 }
 
