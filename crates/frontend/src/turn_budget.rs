@@ -2,9 +2,10 @@
 //! act only between turns.
 
 use leveret_model::exchange::rules::RuleCopy;
-use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, NewRecord};
+use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
 
 use crate::broker::Broker;
+use crate::error::PublishError;
 use crate::limits::ROUTED_PER_TURN_MAX;
 
 /// The most bytes that the fan-outs of a turn's input copy, however much room the node has.
@@ -95,22 +96,16 @@ pub(crate) fn check_fan_out(
     record: &NewRecord<'_>,
     n_queues: usize,
     broker: &impl Broker,
-) -> Result<(), BrokerError> {
+) -> Result<(), PublishError> {
     if n_queues <= 1 {
         return Ok(());
     }
-    let bytes = record.stored_len() + broker.sections().as_bytes().len();
-    let max = broker.environment().memory.limits().copies_max().max(COPIED_BYTES_MAX);
-    if n_queues * bytes > max { Err(fan_out_error(bytes, n_queues, max)) } else { Ok(()) }
-}
-
-#[cold]
-fn fan_out_error(bytes: usize, n_queues: usize, max: usize) -> BrokerError {
-    let text = format!(
-        "the message needs {bytes} bytes in each of {n_queues} queues, and the node's memory \
-         limit allows {max} bytes for all; move its properties and headers into the body"
-    );
-    BrokerError::Validation(text.into())
+    let bytes_each = record.stored_len() + broker.sections().as_bytes().len();
+    let bytes_max = broker.environment().memory.limits().copies_max().max(COPIED_BYTES_MAX);
+    if n_queues * bytes_each > bytes_max {
+        return Err(PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max });
+    }
+    Ok(())
 }
 
 /// Returns the memory of a message in `n_queues` queues, and of the copies that rules have made.

@@ -102,6 +102,9 @@ impl Publisher {
         }
         let by_levels =
             context.hooks.topic_keys().map(|keys| route_levels(message, keys, routed, context));
+        if let Some(queues) = &by_levels {
+            check_fan_out(&record, queues.len(), context.broker)?;
+        }
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, &self.routes, routed, context)?;
         let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
@@ -109,13 +112,6 @@ impl Publisher {
             targets.extend(more);
             targets.sort_unstable();
             targets.dedup();
-        }
-        let n_copies = targets.len() + routed.copies().len();
-        if let Err(error) = check_fan_out(&record, n_copies, context.broker) {
-            if let Some(ticket) = screening.ticket {
-                context.broker.track(ticket, 0, None);
-            }
-            return Err(error.into());
         }
         let key = route_key(message, &context.hooks);
         if traced || checked.is_sampled {
@@ -362,6 +358,13 @@ fn route<B: Broker, H: PublishHooks>(
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
     let input = || RuleInput::new(record, context.broker.sections(), context.now);
+    // A refusal must come before a stateful exchange keeps the message or its key.
+    if let Some(vhost) = access.vhost()
+        && check_fan_out(record, vhost.n_queues() + vhost.n_bindings(), context.broker).is_err()
+        && vhost.route_with(&name, &routable, input, |_| RouteDecision::Route, routed)
+    {
+        check_fan_out(record, routed.queues().len() + routed.copies().len(), context.broker)?;
+    }
     let (dependencies, is_tailed) = match access.vhost() {
         Some(vhost) if vhost.route_with(&name, &routable, input, pass, routed) => (
             RouteDependencies::of_route(vhost, routing_key, routed),
