@@ -266,6 +266,7 @@ impl Scratch {
 
     fn is_small(&self) -> bool {
         let rewritten = self.properties.capacity() + self.headers.capacity();
-        rewritten + self.address.capacity() + size_of_val(self.routed.queues()) <= KEPT_BYTES_MAX
+        let bytes = rewritten + self.address.capacity() + size_of_val(self.routed.queues());
+        bytes <= KEPT_BYTES_MAX && self.routed.copies().is_empty()
     }
 }
