@@ -421,8 +421,9 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let limits = budget::memory_limits(config, memory_total, is_member);
     let memory_bytes = budget::total_memory(config, memory_total);
     leveret_management::scale_to_memory(memory_bytes);
-    handshake_memory::scale_to_budget(limits.total);
-    memory_wait::set_memory(memory_bytes);
+    let watermark = budget::watermark_or_default(config, memory_total);
+    handshake_memory::scale_to_watermark(watermark);
+    memory_wait::scale_to_memory(memory_bytes, watermark);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, memory_total) {

@@ -479,8 +479,8 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             self.handshake = None;
             log_open(peer, protocol, self.session.protocol_name());
         } else if let Some(handshake) = &mut self.handshake {
-            let received = protocol.counters().bytes_received as usize + self.pending.len();
-            if let Err(error) = handshake.charge.grow_to(received + protocol.handshake_bytes()) {
+            let input_bytes = self.pending.len() + protocol.incomplete_input().buffered;
+            if let Err(error) = handshake.charge.grow_to(input_bytes + protocol.handshake_bytes()) {
                 // The rest of its input must not complete the login.
                 self.has_pending_frames = false;
                 return Err(End::Io(error));

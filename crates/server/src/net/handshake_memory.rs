@@ -2,43 +2,54 @@
 //! the handshake of a protocol, or the head of an HTTP request.
 //!
 //! This total is separate from the node's memory budget, so such clients cannot make others wait.
-//! They do not wait either: a handshake that does not fit is closed.
+//! They do not wait either: a handshake beyond that total is closed if memory is short.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The bytes of a handshake that need no room. An ordinary login therefore always passes.
+use crate::monitor::resources;
+
+/// The bytes of a handshake that need no room, so that a login with a password always passes.
 const FREE_BYTES: usize = 4096;
 
 /// The most bytes per read. Input behind a login then stays in the socket, and the buffer of an
 /// HTTP connection, which grows with its reads, stays small.
 pub(super) const READ_BYTES_MAX: usize = 16 * 1024;
 
-/// The divisor of the memory budget that gives the room for all handshakes.
-const BUDGET_SHARE: usize = 2;
+/// The divisor of the memory watermark that gives the room for all handshakes.
+const WATERMARK_SHARE: u64 = 6;
 
 /// The room for the handshakes of all listeners.
-static ROOM: Room = Room::new(usize::MAX);
+static ROOM: Room = Room::new(usize::MAX, u64::MAX);
 
-/// Fits the room for handshakes to a memory budget of `budget_bytes`.
-pub(crate) fn scale_to_budget(budget_bytes: usize) {
-    ROOM.limit.store(budget_bytes / BUDGET_SHARE, Ordering::Relaxed);
+/// Fits the room for handshakes to the memory watermark.
+pub(crate) fn scale_to_watermark(watermark_bytes: u64) {
+    let room_bytes = watermark_bytes / WATERMARK_SHARE;
+    ROOM.limit.store(usize::try_from(room_bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+    ROOM.short_from.store(watermark_bytes - room_bytes, Ordering::Relaxed);
 }
 
 struct Room {
     used: AtomicUsize,
     limit: AtomicUsize,
+    /// The resident bytes from which the limit applies.
+    short_from: AtomicU64,
 }
 
 impl Room {
-    const fn new(limit: usize) -> Self {
-        Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit) }
+    const fn new(limit: usize, short_from: u64) -> Self {
+        let short_from = AtomicU64::new(short_from);
+        Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit), short_from }
+    }
+
+    fn is_memory_short(&self) -> bool {
+        resources::resident_bytes().unwrap_or(0) >= self.short_from.load(Ordering::Relaxed)
     }
 }
 
@@ -64,9 +75,9 @@ impl HandshakeCharge {
         self.bytes += further;
         let used = self.room.used.fetch_add(further, Ordering::Relaxed) + further;
         let limit = self.room.limit.load(Ordering::Relaxed);
-        if used > limit {
+        if used > limit && self.room.is_memory_short() {
             return Err(io::Error::other(format!(
-                "clients that have not logged in hold all {limit} bytes of memory for handshakes"
+                "memory is short, and clients that have not logged in hold over {limit} bytes"
             )));
         }
         Ok(())
@@ -189,8 +200,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn limit_applies_only_while_memory_is_short() {
+        static SMALL: Room = Room::new(100, u64::MAX);
+        assert!(HandshakeCharge { room: &SMALL, bytes: 0 }.grow_to(1 << 20).is_ok());
+    }
+
+    #[test]
     fn only_growth_beyond_the_free_bytes_needs_room() {
-        static SMALL: Room = Room::new(100);
+        static SMALL: Room = Room::new(100, 0);
         let [mut first, mut second, mut third] =
             [(); 3].map(|()| HandshakeCharge { room: &SMALL, bytes: 0 });
         assert!(first.grow_to(FREE_BYTES + 100).is_ok());
@@ -203,7 +220,7 @@ mod tests {
 
     #[test]
     fn meter_counts_the_largest_head_and_no_body() {
-        static SMALL: Room = Room::new(100);
+        static SMALL: Room = Room::new(100, 0);
         let meter = Meter::default();
         meter.0.lock().charge.room = &SMALL;
         for _ in 0..3 {

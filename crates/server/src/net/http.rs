@@ -121,7 +121,11 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 ) {
     let router = TowerToHyperService::new(router);
     let head_meter = Meter::default();
-    let stream = Peekable::new(Metered::new(stream, head_meter.clone()));
+    let mut stream = Metered::new(stream, head_meter.clone());
+    if !matches!(client, Client::Network(_)) {
+        stream.end_handshake();
+    }
+    let stream = Peekable::new(stream);
     let shared = stream.clone();
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);

@@ -5,7 +5,7 @@
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
 use crate::net::handshake_memory::{Meter, Metered};
-use crate::net::listener::memory_wait::wait_for_memory;
+use crate::net::listener::memory_wait::MemoryWait;
 use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
@@ -203,9 +203,10 @@ impl Acceptor {
         let options = StreamOptions::new(listener.io(), self.tcp_keepalive);
         let mut exhausted = false;
         let mut last_full_warning = None;
+        let mut memory = MemoryWait::default();
         for n in 1_u64.. {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
-            wait_for_memory(port, || self.slots.n_taken()).await;
+            memory.wait(port, || self.slots.n_taken()).await;
             let accepted = listener.accept().await;
             let start = |(stream, remote)| {
                 let peer = prepare(&stream, remote, options)?;
