@@ -256,10 +256,10 @@ impl Maintenance {
     ) -> Result<(), ReplicaChangeError> {
         self.require_majority()?;
         proposed.has_open_drain = true;
-        propose(&self.node, &self.consensus, ClusterCommand::Drain { node: me }, &self.clock)
-            .await?;
-        proposed.has_open_drain = false;
-        Ok(())
+        let drain = ClusterCommand::Drain { node: me };
+        let result = propose(&self.node, &self.consensus, drain, &self.clock).await;
+        proposed.has_open_drain = matches!(result, Err(ReplicaChangeError::Broker(_)));
+        result
     }
 
     /// Rejoins after a pause or partition. The cluster takes the fencing of a draining node for a
