@@ -201,6 +201,23 @@ fn message_whose_copies_exceed_the_memory_is_refused() {
 }
 
 #[test]
+fn dead_letter_whose_copies_exceed_the_memory_arrives_in_steps() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, 2000);
+    let mut headers = Vec::new();
+    TableWriter::new(&mut headers).string("note", "n".repeat(120_000));
+    let persistent = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
+    let properties = PropertiesWriter { headers: Some(&headers), ..persistent };
+    let source = r#"{"durable": true, "arguments": {
+        "x-dead-letter-exchange": "amq.fanout", "x-message-ttl": 0}}"#;
+    assert_eq!(nodes.http().request("PUT", "/api/queues/%2f/source", source).0, 201);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.publish(1, &Outgoing::new("", "source", Vec::new()).with(&properties));
+    await_lengths(&mut client, &Vec::from_iter((0..2000).map(|n| format!("q{n}"))), 1);
+    nodes.check_peaks();
+}
+
+#[test]
 fn small_messages_reach_thousands_of_queues() {
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     bind_widely(&nodes, 5000);

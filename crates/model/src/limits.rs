@@ -158,6 +158,11 @@ pub const DEAD_LETTER_STEP_BYTES: u64 = 4 << 20;
 /// The same limit in runs of consecutive messages, which keeps checking the other two cheap.
 pub const DEAD_LETTER_STEP_RUNS: usize = 512;
 
+/// The size of a record, without a shared body, above which its dead letter is parked if it fans
+/// out. Its copies can then be made in steps.
+#[doc(hidden)]
+pub const UNPARKED_LETTER_BYTES_MAX: usize = 8192;
+
 /// The delay before dead letters that no target accepted are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 

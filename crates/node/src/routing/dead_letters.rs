@@ -301,10 +301,16 @@ impl DeadLetterRouter {
         let admitted = source.queue.lock().log_mut().admit_letter(letter.position, &targets);
         let n_outcomes = turn.letter_outcomes.len();
         let mut cells = routed.cells.iter();
-        for id in admitted {
+        let n_copies_max = LetterRoom(&self.state).n_copies_max(message.block);
+        for (n_earlier, id) in admitted.into_iter().enumerate() {
             // The admitted queues are in the order of `cells`.
             let Some(cell) = cells.find(|cell| cell.id == id) else { break };
             let letter = Letter { target: Some(id), ..letter };
+            if n_earlier >= n_copies_max {
+                // The source holds it for this target, and later sends it there alone.
+                turn.letter_outcomes.push(LetterOutcome { letter, is_done: false, dropped: None });
+                continue;
+            }
             if Regression::FullTargetDropsLetters.is_planted() && self.router.is_backlog_full(cell)
             {
                 let is_done = letter.retry_policy == RetryPolicy::Once;

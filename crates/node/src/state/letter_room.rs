@@ -3,7 +3,7 @@
 //! A queue's own limits count each letter once. Its copies count like a publisher's, and while the
 //! node has no room for them, further letters stay parked in their queue.
 
-use leveret_engine::{Queue, QueueMeta, Topology};
+use leveret_engine::{Block, Queue, QueueMeta, Topology};
 use leveret_frontend::memory::MemoryUse;
 
 use super::NodeState;
@@ -19,6 +19,9 @@ const UNPARKED_COPIES_MAX: usize = 2048;
 /// The divisor of the memory budget that gives the unstored bytes at which letters wait. Publishers
 /// wait earlier, so they cannot starve them.
 const UNSTORED_SHARE: usize = 2;
+
+/// The divisor of the memory budget that gives the most that one letter's copies take at once.
+const COPIES_SHARE: usize = 2;
 
 /// The node's room for the copies of letters.
 #[derive(Clone, Copy)]
@@ -39,6 +42,12 @@ impl LetterRoom<'_> {
         let limits = memory.limits();
         bytes <= limits.huge
             || memory.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
+    }
+
+    /// Returns to how many queues the parked letter in `block` may be copied at once.
+    pub(crate) fn n_copies_max(self, block: &Block) -> usize {
+        let bytes_max = self.0.memory().limits().total / COPIES_SHARE;
+        (bytes_max / block.byte_len()).max(NARROW_MAX)
     }
 
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.

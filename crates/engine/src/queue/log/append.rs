@@ -117,11 +117,18 @@ impl Log {
         self.discards.counts_mut().refused += u64::from(batch.block.len());
     }
 
-    /// Whether `n` records that exceed a length limit go to [`Self::park_refused`].
-    pub(in crate::queue) fn parks_refused(&self, n: u32, attempt: Attempt, fx: &Effects) -> bool {
+    /// Whether records that exceed a length limit go to [`Self::park_refused`].
+    pub(in crate::queue) fn parks_refused(
+        &self,
+        block: &Block,
+        records: Range<u32>,
+        attempt: Attempt,
+        fx: &Effects,
+    ) -> bool {
         attempt == Attempt::Final
             && self.settings.dead_letters_refused()
-            && self.must_park(&(0..u64::from(n)), fx)
+            && (self.must_park(&(0..records.len() as u64), fx)
+                || self.has_large_letter(block, records))
             // The released ops cannot express it, and a stream's readers would see the records.
             && !self.has_released_ops
             && self.tables.stream().is_none()

@@ -1,7 +1,9 @@
 //! Hands letters to the node, which routes them. Letters are parked dead letters and due messages.
 
 use super::Log;
+use crate::block::Block;
 use crate::ids::{QueueId, Seq, SeqRange};
+use crate::limits::UNPARKED_LETTER_BYTES_MAX;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::deaths;
@@ -59,6 +61,21 @@ impl Log {
                 || deaths::n_letters(&fx.dead_letters) + (range.end - range.start) > max.into()
         };
         self.parks_dead_letters() || self.replica.unparked_letters_max().is_some_and(exceeds)
+    }
+
+    /// Whether one of these records is parked for its size. The number of unparked letters bounds
+    /// their copies only if each is small.
+    pub(in crate::queue) fn has_large_letter(
+        &self,
+        block: &Block,
+        mut records: Range<u32>,
+    ) -> bool {
+        let is_large = |at: u32| {
+            let record = block.record(at);
+            let bytes = record.to_new().stored_len() + record.sections().as_bytes().len();
+            bytes > UNPARKED_LETTER_BYTES_MAX
+        };
+        self.replica.unparked_letters_max().is_some() && records.any(is_large)
     }
 
     /// Whether this call has emitted a whole step of dead letters.

@@ -121,7 +121,7 @@ impl WorkDelivery {
             let n = if n == 0 && block.record(first).sections().is_admitted() { 1 } else { n };
             if n == 0 {
                 let end = self.end_of_refused(log, block, first);
-                if log.parks_refused(end - first, attempt, fx) {
+                if log.parks_refused(block, first..end, attempt, fx) {
                     log.park_refused(batch, first..end, now, fx, &mut self.backlog);
                 } else {
                     (first..end).for_each(|at| log.refuse(block, at, confirms, attempt, fx));

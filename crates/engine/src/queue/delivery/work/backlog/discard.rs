@@ -91,10 +91,10 @@ impl Backlog {
         };
         if !log.dead_letters(reason) {
             log.discard_now(at, range, reason, fx, self);
-        } else if log.must_park(&range, fx) {
-            deaths::count(&log.settings, range.end - range.start, reason, fx);
-            log.emit(QueueOp::Die { range: log.messages.seq_range(at, &range), reason }, fx, self);
-            log.send_dead_letters(fx);
+        } else if log.must_park(&range, fx)
+            || !is_behind(&log.disk) && has_large_letter(log, at, &range)
+        {
+            self.park(log, at, range, reason, fx);
         } else if log.messages[at].has_paged_out() || is_behind(&log.disk) {
             let mut parts = Vec::new();
             log.messages[at].parts_by_presence(range, &mut parts);
@@ -119,6 +119,8 @@ impl Backlog {
                 if !log.dead_letters(reason) || log.must_park(&part, fx) {
                     // The content is no longer needed.
                     self.discard(log, at, part, reason, fx);
+                } else if here && has_large_letter(log, at, &part) {
+                    self.park(log, at, part, reason, fx);
                 } else if here {
                     log.discard_now(at, part, reason, fx, self);
                 } else {
@@ -129,4 +131,23 @@ impl Backlog {
             }
         }
     }
+
+    fn park(
+        &mut self,
+        log: &mut Log,
+        at: usize,
+        range: Range<u64>,
+        reason: DropReason,
+        fx: &mut Effects,
+    ) {
+        deaths::count(&log.settings, range.end - range.start, reason, fx);
+        log.emit(QueueOp::Die { range: log.messages.seq_range(at, &range), reason }, fx, self);
+        log.send_dead_letters(fx);
+    }
+}
+
+/// Applies [`Log::has_large_letter`] to the resident part of a range.
+fn has_large_letter(log: &Log, at: usize, range: &Range<u64>) -> bool {
+    let mut pieces = log.messages[at].pieces(range.clone());
+    pieces.any(|piece| log.has_large_letter(piece.block, piece.records()))
 }
