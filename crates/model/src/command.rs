@@ -10,6 +10,7 @@ use crate::behaviour::forward;
 use crate::exchange::rules;
 use crate::ids::{ConnectionId, QueueId};
 use crate::parameter::ParameterValue;
+use crate::queue_meta::QueueMeta;
 use crate::settings::QueueKind;
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
@@ -232,6 +233,17 @@ pub enum Command {
         /// The declare.
         command: Box<Self>,
     },
+}
+
+impl QueueMeta {
+    /// Returns the command that deletes exactly this queue, and no later one of the same name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delete_command(&self) -> Command {
+        let vhost = Arc::clone(&self.vhost);
+        let name = Arc::clone(&self.name);
+        Command::DeleteQueue { vhost, name, id: Some(self.id) }
+    }
 }
 
 impl Command {

@@ -5,7 +5,6 @@ pub(crate) mod conditions;
 pub mod history;
 
 use crate::behaviour::{self, Behaviour, Behaviours, forward};
-use crate::command::Command;
 use crate::error::{BrokerError, ResourceName};
 use crate::ids::{ConnectionId, QueueId};
 use crate::names;
@@ -52,15 +51,6 @@ impl QueueMeta {
     #[must_use]
     pub fn resource(&self) -> ResourceName {
         ResourceName::queue(&self.vhost, self.name.clone())
-    }
-
-    /// Returns the command that deletes exactly this queue, and no later one of the same name.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn delete_command(&self) -> Command {
-        let vhost = Arc::clone(&self.vhost);
-        let name = Arc::clone(&self.name);
-        Command::DeleteQueue { vhost, name, id: Some(self.id) }
     }
 
     /// Returns whether the queue has a requeue limit, so that every requeue by a client counts as a

@@ -23,8 +23,7 @@ use leveret_codec::{Splitter, Table};
 use leveret_frontend::connection::{ConnectionCore, Login};
 use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
-use leveret_frontend::objects::ObjectCharge;
-use leveret_frontend::objects::properties_bytes;
+use leveret_frontend::objects::{ObjectCharge, properties_bytes};
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionSettings,

@@ -465,8 +465,8 @@ impl Registry {
         self.set.dirty.insert(key);
     }
 
-    /// A conditional removal spares the entries that are ahead of this node, because they may follow
-    /// a claim that it has yet to apply. Their binding is then installed again.
+    /// A conditional removal spares the entries that are ahead of this node, because they may
+    /// follow a claim that it has yet to apply. Their binding is then installed again.
     fn retract_binding(&mut self, spec: &BindingSpec, is_conditional: bool) {
         let key = Key::binding(spec);
         if is_conditional {
