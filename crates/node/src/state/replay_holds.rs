@@ -49,7 +49,8 @@ impl ReplayHolds {
 
     /// Ends a hold, and gives its answers. The caller holds no lock.
     pub(crate) fn end(&self, number: HoldNumber) {
-        let hold = self.inner.lock().holds.remove(&number).expect("a hold ends once");
+        let hold = self.inner.lock().holds.remove(&number);
+        let Some(hold) = hold else { unreachable!("a hold ends once") };
         hold.answers.into_iter().for_each(|answer| answer());
     }
 
