@@ -129,11 +129,13 @@ impl PublishForwarder {
     pub(super) fn send_waiting(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         let mut is_sender = false;
         loop {
-            match self.next_step(proxy, is_sender, turn.now) {
+            let step = self.next_step(proxy, is_sender, turn.now);
+            // Each step clears `sending`, which another thread may set before the next one.
+            is_sender = matches!(step, NextSend::Here(_));
+            match step {
                 NextSend::Done => return,
                 NextSend::Sent => {}
                 NextSend::Here(runs) => {
-                    is_sender = true;
                     let _guard = ReleaseOnPanic(proxy);
                     for run in runs {
                         let mut block = Block::new();
@@ -161,6 +163,7 @@ impl PublishForwarder {
     fn next_step(&self, proxy: &QueueProxy, is_sender: bool, now: Timestamp) -> NextSend {
         let mut state = proxy.state.lock();
         let state = &mut *state;
+        debug_assert!(!is_sender || state.sending.is_some(), "only the sender clears `sending`");
         if state.sending.is_some() && !is_sender {
             return NextSend::Done;
         }
