@@ -436,6 +436,13 @@ fn node_is_started_again_if_a_late_fence_leaves_it_the_last_replica() {
 }
 
 #[test]
+fn message_that_a_crash_took_with_its_queue_is_not_missed_in_the_next() {
+    let case = "1798965114963:AutoDelete,FanoutExchange,NonDurable,OneNode,PowerCut,Preview,\
+                UnreplicatedQueue:6,9,89,90,95,104,120";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -696,7 +696,13 @@ impl Ledger {
     /// Notes the time in those of the chosen messages that may have reached a queue.
     fn may_have_gone(&mut self, queue: usize, is_chosen: impl Fn(&Message) -> bool) {
         for number in 0..self.messages.len() {
-            if is_chosen(&self.messages[number]) && self.causes().may_arrive((queue, number)) {
+            let message = &self.messages[number];
+            let fate = &message.fates[queue];
+            let was_in_earlier_queue = fate.was_promised && fate.arrival == Arrival::Published;
+            if is_chosen(message)
+                && !was_in_earlier_queue
+                && self.causes().may_arrive((queue, number))
+            {
                 self.messages[number].fates[queue].gone_at = Some(self.now);
             }
         }
