@@ -335,6 +335,15 @@ impl ProxyState {
         }
     }
 
+    /// Marks a connection's unconfirmed publishes for resending.
+    pub(super) fn rewind(&mut self, connection: ConnectionId) {
+        let Some(producer) = self.producers.get_mut(&connection) else { return };
+        producer.rewind();
+        if producer.has_more() {
+            self.note_unsent(connection);
+        }
+    }
+
     /// Returns whether a timeout is running, or work waits for a periodic retry.
     pub(super) fn needs_review(&self) -> bool {
         self.degraded_since.is_some()

@@ -22,11 +22,12 @@ use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::confirms::ConfirmRelay;
 use crate::proxy::producer::has_sequence;
-use crate::proxy::table::ProxyTable;
+use crate::proxy::table::{Followed, ProxyTable};
 use crate::remote::{Admitted, Gap, RemoteClients};
 use crate::replication::ReplicaManager;
 use crate::state::{
-    NodeState, Peers, QueueCell, Turn, attempt_of, node_of_id, producer_channel, unpack_received,
+    NodeState, Peers, QueueCell, Turn, attempt_of, connection_of, node_of_id, producer_channel,
+    unpack_received,
 };
 
 /// Enqueues the publishes of producers exactly once.
@@ -161,7 +162,18 @@ impl PublishReceiver {
             (Receipt::Gap, Some(node)) if self.waiting.open_gap(queue, producer) => {
                 self.peers.send_event(node, ProxyEvent::Missing { queue, session: producer })
             }
+            (Receipt::Gap, None) => self.rewind_local(queue, producer),
             (Receipt::NotLeader | Receipt::Gap, _) => {}
+        }
+    }
+
+    /// Makes the caller, which is sending the proxy's publishes, start again at the first
+    /// unconfirmed one. If the queue has turned that down, the resync that follows does so.
+    fn rewind_local(&self, queue: QueueId, producer: ProducerId) {
+        let Some(proxy) = self.proxies.get(queue) else { return };
+        let mut state = proxy.state.lock();
+        if !matches!(state.followed, Followed::Detached(_)) {
+            state.rewind(connection_of(producer));
         }
     }
 

@@ -106,14 +106,9 @@ impl OriginFailover {
             let mut state = proxy.state.lock();
             let state = &mut *state;
             let before = std::mem::replace(&mut state.followed, Followed::Synced(route)).leader();
-            let mut producers: Vec<_> = state.producers.iter_mut().collect();
-            producers.sort_by_key(|(connection, _)| **connection);
-            for (connection, producer) in producers {
-                producer.rewind();
-                if producer.has_more() && !state.waiting.contains(connection) {
-                    state.waiting.push_back(*connection);
-                }
-            }
+            let mut connections: Vec<_> = state.producers.keys().copied().collect();
+            connections.sort();
+            connections.into_iter().for_each(|connection| state.rewind(connection));
             if leads == Leads::Here {
                 let out = state.consumers.values().flat_map(|consumer| consumer.release_unacked());
                 out.for_each(|range| state.earlier.insert(row(range)));

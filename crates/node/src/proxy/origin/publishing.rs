@@ -470,16 +470,7 @@ impl PublishForwarder {
         turn: &mut Turn<'_>,
     ) {
         let Some(proxy) = self.proxies.get(queue) else { return };
-        {
-            let mut state = proxy.state.lock();
-            let state = &mut *state;
-            if let Some(publisher) = state.producers.get_mut(&connection) {
-                publisher.rewind();
-                if publisher.has_more() && !state.waiting.contains(&connection) {
-                    state.waiting.push_back(connection);
-                }
-            }
-        }
+        proxy.state.lock().rewind(connection);
         self.send_waiting(&proxy, turn);
     }
 }

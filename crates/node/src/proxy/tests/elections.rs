@@ -82,3 +82,23 @@ fn ttl_does_not_count_from_an_election_that_the_node_learns_of_late() {
     run(&mut world, 100);
     assert_eq!(cell.queue.lock().counts().ready, 0);
 }
+
+#[test]
+fn gap_in_the_publishes_to_a_local_queue_is_resent() {
+    let (mut world, queue) = mirrored(durable("q"));
+    let node = world.node(0).unwrap().clone();
+    let mut client = Client::new(&node, world.time());
+    client.publish(queue, &["a"]);
+    run(&mut world, 50);
+    let proxy = node.proxies().get(queue).unwrap();
+    let connection = *proxy.state.lock().producers.keys().next().unwrap();
+    // Another thread takes the second block, and the third overtakes it.
+    proxy.state.lock().sending = Some(connection);
+    client.publish(queue, &["b"]);
+    proxy.state.lock().producers.get_mut(&connection).unwrap().take_unsent();
+    proxy.state.lock().sending = None;
+    client.publish(queue, &["c"]);
+    run(&mut world, 50);
+    client.look();
+    assert_eq!(client.accepted(), [1, 2, 3]);
+}
