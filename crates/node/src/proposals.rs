@@ -118,11 +118,11 @@ impl MetadataProposer {
         let state = Arc::downgrade(&self.state);
         let bound = binding.clone();
         let report = shareable(Box::new(move |outcome| match state.upgrade() {
-            Some(state) => state.replay_holds().answer_after(&bound, Box::new(|| done(outcome))),
+            Some(state) => state.replays().answer_after(&bound, Box::new(|| done(outcome))),
             None => done(outcome),
         }));
         let outcome = self.meta.propose_while(command, interest, now, Box::new(report.clone()))?;
-        if !self.state.replay_holds().holds_answer(&binding) {
+        if !self.state.replays().has_replay_for(&binding) {
             return Some(outcome);
         }
         report(outcome);

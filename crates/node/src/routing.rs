@@ -29,7 +29,6 @@ use leveret_frontend::memory::untracked_bytes;
 use leveret_frontend::{Screening, Tap, TapEvent};
 use smallvec::SmallVec;
 
-use self::history::ReplayLine;
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
@@ -37,7 +36,6 @@ use crate::state::{ExchangeCell, NodeState, Peers, QueueCell, Turn};
 use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
-pub(crate) use self::history::Replay;
 
 /// The publisher of traces, events and replays.
 pub(crate) const BROKER: Source<&str> = Source::internal(SourceKind::Broker, "");
@@ -50,7 +48,6 @@ pub(crate) struct Router {
     stats: Arc<Stats>,
     dedup: Arc<Deduplicator>,
     origin: Arc<OriginProxy>,
-    replays: ReplayLine,
 }
 
 /// The queues that an [`InternalMessage`] is routed to.
@@ -129,7 +126,6 @@ impl Router {
             stats: Arc::clone(stats),
             dedup: Arc::clone(dedup),
             origin: Arc::clone(origin),
-            replays: ReplayLine::default(),
         })
     }
 

@@ -24,7 +24,7 @@ mod queues;
 mod ranges;
 mod received;
 mod removal;
-mod replay_holds;
+mod replays;
 mod replica;
 mod replies;
 mod request_fence;
@@ -43,7 +43,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use self::huge_turns::HugeTurns;
 use self::memory_credit::MemoryCredit;
-use self::replay_holds::ReplayHolds;
+use self::replays::ReplayLine;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
@@ -109,7 +109,7 @@ pub(crate) use self::queues::{
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::received::unpack_received;
 pub(crate) use self::removal::Removal;
-pub(crate) use self::replay_holds::HoldNumber;
+pub(crate) use self::replays::{Replay, SteppedReplay};
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::request_fence::RequestFence;
@@ -146,7 +146,7 @@ pub(crate) struct NodeState {
     peers: Arc<Peers>,
     queues: QueueTable,
     exchanges: ExchangeTable,
-    replay_holds: ReplayHolds,
+    replays: ReplayLine,
     environment: Environment,
     memory_credit: MemoryCredit,
     huge_turns: HugeTurns,
@@ -210,7 +210,7 @@ impl NodeState {
             peers,
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
-            replay_holds: ReplayHolds::default(),
+            replays: ReplayLine::default(),
             environment,
             memory_credit,
             huge_turns: HugeTurns::default(),
@@ -320,8 +320,8 @@ impl NodeState {
     }
 
     /// Returns the binds that wait for the replay of a recent history.
-    pub(crate) fn replay_holds(&self) -> &ReplayHolds {
-        &self.replay_holds
+    pub(crate) fn replays(&self) -> &ReplayLine {
+        &self.replays
     }
 
     /// Returns the ops that wait for a group commit.

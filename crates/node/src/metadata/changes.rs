@@ -15,8 +15,8 @@ use crate::dispatch::Dispatcher;
 use crate::events::Events;
 use crate::executor::QueueExecutor;
 use crate::proxy::ProxyCoordinator;
-use crate::routing::{Replay, Router};
-use crate::state::{NodeState, Peers, QueueCell, Timer, Turn};
+use crate::routing::Router;
+use crate::state::{NodeState, Peers, QueueCell, Replay, Timer, Turn};
 use crate::stats::Stats;
 
 /// Creates, reconfigures and closes the live objects that correspond to the topology.

@@ -76,13 +76,13 @@ impl<'a> Resources<'a> {
     /// Returns whether a bind waits for the replay of a recent history.
     #[must_use]
     pub fn is_replaying(self) -> bool {
-        self.state.replay_holds().has_any()
+        !self.state.replays().is_empty()
     }
 
     /// Returns the number of messages of recent histories that wait to be replayed.
     #[must_use]
     pub fn n_unreplayed(self) -> u64 {
-        self.router.n_unreplayed()
+        self.state.replays().n_unsent()
     }
 
     /// Runs a step of those replays, for a caller that does not run the node's timers yet.

@@ -3,65 +3,34 @@
 //! A replay that fits in one step runs as part of its bind. Any other runs in steps, as the node
 //! has room for the copies. Its bind is answered at its end, so later publishes follow it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{BindingSpec, BrokerError, Destination, QueueId, Timestamp, Topology};
+use leveret_engine::{BindingSpec, BrokerError, Destination, QueueId, Topology};
 use leveret_frontend::Screening;
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
 use super::{BROKER, InternalMessage, Router};
-use crate::state::{AT_ONCE, Armed, HoldNumber, LetterRoom, Timer, Turn};
+use crate::state::{AT_ONCE, LetterRoom, Replay, SteppedReplay, Timer, Turn};
 
 /// The time between two looks for room, in milliseconds.
 const RETRY_MS: u64 = 5;
 
-/// Recent messages for a new binding.
-pub(crate) struct Replay {
-    vhost: Arc<str>,
-    to: ReplayTo,
-    /// Oldest first.
-    messages: Arc<Vec<RetainedMessage>>,
-}
-
-enum ReplayTo {
-    Queue(QueueId),
-    Exchange(Arc<str>),
-}
-
-/// The replays that run in steps.
-#[derive(Default)]
-pub(super) struct ReplayLine {
-    /// Oldest first. A step takes them out, so that no other lock is taken under this one.
-    waiting: Mutex<Vec<SteppedReplay>>,
-    /// The messages that they have yet to publish.
-    n_unsent: AtomicU64,
-    armed: Armed,
-}
-
-struct SteppedReplay {
-    replay: Replay,
-    /// The replay ends early if this is removed.
-    binding: BindingSpec,
-    hold: HoldNumber,
-    n_sent: usize,
-    /// The queues that it has published to.
-    reached: BTreeSet<QueueId>,
-    /// The time of its last publish.
-    sent_at: Timestamp,
-}
-
 impl Router {
-    /// Refuses a new binding whose replay a disk alarm does not allow. The replay cannot wait
-    /// that long, because it must precede the messages that the binding routes.
+    /// Refuses a new binding whose replay a disk alarm does not allow, or for whose list the memory
+    /// has no room. The replay must precede the messages that the binding routes, so it can neither
+    /// wait that long nor list the history later.
     pub(crate) fn check_replay(&self, spec: &BindingSpec) -> Result<(), BrokerError> {
-        if !self.state.letter_throttle().is_on() {
+        if self.state.exchanges().find(&spec.vhost, &spec.source).is_none() {
+            return Ok(());
+        }
+        let has_alarm = self.state.letter_throttle().is_on();
+        let list_bytes = self.state.replays().list_bytes();
+        let has_too_many = list_bytes > self.state.memory().limits().overdraft;
+        if !has_alarm && !has_too_many {
             return Ok(());
         }
         let replay = {
@@ -71,17 +40,23 @@ impl Router {
             }
             self.replay_of(&topology, spec)
         };
-        let Some(Replay { to, messages, .. }) = replay else { return Ok(()) };
-        let bytes = messages.iter().map(|message| size_of_copy(message.record())).sum();
-        // An exchange could copy the replay to any number of queues.
-        if matches!(to, ReplayTo::Queue(id) if admit_copy(&self.state, id, bytes)) {
-            return Ok(());
-        }
+        let Some(Replay { queue, messages, .. }) = replay else { return Ok(()) };
         let BindingSpec { source, vhost, .. } = spec;
-        let text = format!(
-            "a disk alarm is active, and a binding to exchange '{source}' in vhost '{vhost}' would \
-             write {bytes} bytes of recent history; bind again when the alarm has ended"
-        );
+        let bytes: u64 = messages.iter().map(|message| size_of_copy(message.record())).sum();
+        let text = if has_too_many && bytes > UNCOUNTED_BYTES_MAX as u64 {
+            format!(
+                "unfinished replays of recent histories take {list_bytes} bytes; bind to exchange \
+                 '{source}' in vhost '{vhost}' again when earlier binds have been answered"
+            )
+        } else if has_alarm && !queue.is_some_and(|id| admit_copy(&self.state, id, bytes)) {
+            // An exchange could copy the replay to any number of queues.
+            format!(
+                "a disk alarm is active, and a binding to exchange '{source}' in vhost '{vhost}' \
+                 would write {bytes} bytes of recent history; bind again when the alarm has ended"
+            )
+        } else {
+            return Ok(());
+        };
         Err(BrokerError::Validation(text.into()))
     }
 
@@ -94,37 +69,28 @@ impl Router {
         if self.fits_at_once(topology, &replay) {
             return Some(replay);
         }
-        let line = &self.replays;
-        line.n_unsent.fetch_add(replay.messages.len() as u64, Ordering::Relaxed);
-        let hold = self.state.replay_holds().begin(spec);
-        line.waiting.lock().push(SteppedReplay {
-            replay,
-            binding: spec.clone(),
-            hold,
-            n_sent: 0,
-            reached: BTreeSet::new(),
-            sent_at: Timestamp(0),
-        });
+        let line = self.state.replays();
+        line.push(replay);
         self.state.timers().arm(Timer::Replays, &line.armed, Some(AT_ONCE));
         None
     }
 
     fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
         let messages = self.state.exchanges().find(&spec.vhost, &spec.source)?.history()?;
-        let to = match &spec.destination {
-            Destination::Queue(name) => ReplayTo::Queue(topology.queue(&spec.vhost, name)?.id),
-            Destination::Exchange(name) => ReplayTo::Exchange(Arc::clone(name)),
+        let queue = match &spec.destination {
+            Destination::Queue(name) => Some(topology.queue(&spec.vhost, name)?.id),
+            Destination::Exchange(_) => None,
         };
-        Some(Replay { vhost: Arc::clone(&spec.vhost), to, messages })
+        Some(Replay { binding: spec.clone(), queue, messages })
     }
 
     /// Like a light publisher, a small replay passes while the node has no room.
     fn fits_at_once(&self, topology: &Topology, replay: &Replay) -> bool {
         let journal = self.state.journal();
-        let n_queues = match &replay.to {
-            ReplayTo::Queue(_) => 1,
-            ReplayTo::Exchange(name) => {
-                topology.vhost(&replay.vhost).map_or(0, |vhost| vhost.fan_out(name))
+        let n_queues = match &replay.binding.destination {
+            Destination::Queue(_) => 1,
+            Destination::Exchange(name) => {
+                topology.vhost(&replay.binding.vhost).map_or(0, |vhost| vhost.fan_out(name))
             }
         };
         let bytes: usize = replay.messages.iter().map(RetainedMessage::memory).sum();
@@ -136,118 +102,90 @@ impl Router {
     /// Runs a replay that [`Self::begin_replay`] has returned.
     pub(crate) fn replay(&self, replay: &Replay, turn: &mut Turn<'_>) {
         for n in 0..replay.messages.len() {
-            self.replay_message(replay, n, turn);
+            self.replay_message(replay, nth_message(replay, n), turn);
         }
     }
 
-    /// Publishes the `n`th message of a replay. Returns the queues that it has reached.
+    /// Publishes one message of a replay. Returns the queues that it has reached.
     fn replay_message(
         &self,
         replay: &Replay,
-        n: usize,
+        retained: &RetainedMessage,
         turn: &mut Turn<'_>,
     ) -> SmallVec<[QueueId; 2]> {
         let now = turn.now;
-        let retained = replay.message(n);
-        match &replay.to {
-            ReplayTo::Queue(id) => {
-                let Some(cell) = self.state.queues().get(*id) else { return SmallVec::new() };
-                let block = retained.to_replay_block(now);
-                self.publish_each(&cell, std::iter::once(block), None, Attempt::Final, turn);
-                SmallVec::from_iter([*id])
-            }
-            ReplayTo::Exchange(name) => {
-                let block = retained.to_replay_block(now);
-                let keys = retained.routing_keys();
-                let message = InternalMessage::new(name, &keys, &block, BROKER);
-                let screening = Screening::default();
-                let targets = self.targets(&replay.vhost, &message, |_| true, screening, now);
-                self.send_to(&targets, &message, turn);
-                targets.cells.iter().map(|cell| cell.id).collect()
-            }
-        }
-    }
-
-    /// Returns the number of messages that wait to be replayed.
-    pub(crate) fn n_unreplayed(&self) -> u64 {
-        self.replays.n_unsent.load(Ordering::Relaxed)
+        let block = retained.to_replay_block(now);
+        let Destination::Exchange(name) = &replay.binding.destination else {
+            let cell = replay.queue.and_then(|id| self.state.queues().get(id));
+            let Some(cell) = cell else { return SmallVec::new() };
+            self.publish_each(&cell, std::iter::once(block), None, Attempt::Final, turn);
+            return SmallVec::from_iter([cell.id]);
+        };
+        let keys = retained.routing_keys();
+        let message = InternalMessage::new(name, &keys, &block, BROKER);
+        let screening = Screening::default();
+        let targets = self.targets(&replay.binding.vhost, &message, |_| true, screening, now);
+        self.send_to(&targets, &message, turn);
+        targets.cells.iter().map(|cell| cell.id).collect()
     }
 
     /// Runs one step of the waiting replays, oldest first. Calls must not overlap.
     pub(crate) fn continue_replays(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
-        let line = &self.replays;
+        let line = self.state.replays();
         line.armed.reset();
-        let mut all = std::mem::take(&mut *line.waiting.lock());
+        let mut all = line.all();
+        let is_unbound = |it: &mut Arc<SteppedReplay>| {
+            !self.state.topology().read().is_bound(&it.replay.binding)
+        };
+        all.extract_if(.., is_unbound).for_each(|unbound| line.end(&unbound));
         let step_bytes = self.state.journal().step_bytes();
         let mut bytes = 0;
-        for unbound in all.extract_if(.., |it| !self.state.topology().read().is_bound(&it.binding))
-        {
-            self.end_replay(&unbound);
-        }
-        for stepped in &mut all {
-            while bytes < step_bytes && !stepped.is_sent() && self.has_room_for(stepped) {
+        for stepped in &all {
+            while bytes < step_bytes && stepped.n_unsent() > 0 && self.has_room_for(stepped) {
                 bytes += self.advance(stepped, turn);
             }
         }
         self.state.finish(turn);
-        for done in all.extract_if(.., |it| it.is_sent() && self.is_confirmed(it)) {
-            self.end_replay(&done);
-        }
-        if !all.is_empty() {
-            line.waiting.lock().splice(..0, all);
+        let done = all.iter().filter(|it| it.n_unsent() == 0 && self.is_confirmed(it));
+        done.for_each(|it| line.end(it));
+        if !line.is_empty() {
             let next = if bytes > 0 { now } else { now.plus(RETRY_MS) };
             self.state.timers().arm(Timer::Replays, &line.armed, Some(next));
         }
     }
 
-    fn end_replay(&self, stepped: &SteppedReplay) {
-        let n_unsent = stepped.replay.messages.len() - stepped.n_sent;
-        self.replays.n_unsent.fetch_sub(n_unsent as u64, Ordering::Relaxed);
-        self.state.replay_holds().end(stepped.hold);
-    }
-
     /// Publishes the next message, and returns the size of its copies.
-    fn advance(&self, stepped: &mut SteppedReplay, turn: &mut Turn<'_>) -> usize {
-        let queues = self.replay_message(&stepped.replay, stepped.n_sent, turn);
-        let bytes = stepped.replay.message(stepped.n_sent).memory() * queues.len().max(1);
-        stepped.reached.extend(queues);
-        stepped.n_sent += 1;
-        stepped.sent_at = turn.now;
-        self.replays.n_unsent.fetch_sub(1, Ordering::Relaxed);
-        bytes
+    fn advance(&self, stepped: &SteppedReplay, turn: &mut Turn<'_>) -> usize {
+        let retained = nth_message(&stepped.replay, stepped.n_sent());
+        let queues = self.replay_message(&stepped.replay, retained, turn);
+        stepped.note_sent(&queues, turn.now);
+        retained.memory() * queues.len().max(1)
     }
 
     /// A replay waits for other nodes only if its own queues have publishes to confirm.
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
         let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };
-        let is_behind = |id: &QueueId| self.origin.publishes().own_backlog(*id) >= backlog_max;
+        let is_behind = |id: QueueId| self.origin.publishes().own_backlog(id) >= backlog_max;
+        let (queues, _) = stepped.reached();
         !room.are_queues_full()
             && !self.state.letter_throttle().is_disk_exhausted()
-            && !stepped.reached.iter().any(is_behind)
+            && !queues.into_iter().any(is_behind)
     }
 
     /// A client's publish can overtake those that are still on their way to another node.
     fn is_confirmed(&self, stepped: &SteppedReplay) -> bool {
-        let publishes = self.origin.publishes();
-        !stepped.reached.iter().any(|id| publishes.has_unconfirmed_from(*id, stepped.sent_at))
+        let (queues, sent_at) = stepped.reached();
+        !queues.into_iter().any(|id| self.origin.publishes().has_unconfirmed_from(id, sent_at))
     }
 }
 
-impl Replay {
-    /// Returns the message to publish as the `n`th.
-    fn message(&self, n: usize) -> &RetainedMessage {
-        match self.to {
-            ReplayTo::Queue(_) => &self.messages[n],
-            // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
-            ReplayTo::Exchange(_) => &self.messages[self.messages.len() - 1 - n],
-        }
-    }
-}
-
-impl SteppedReplay {
-    fn is_sent(&self) -> bool {
-        self.n_sent == self.replay.messages.len()
+/// Returns the message to publish as the `n`th.
+fn nth_message(replay: &Replay, n: usize) -> &RetainedMessage {
+    match replay.binding.destination {
+        Destination::Queue(_) => &replay.messages[n],
+        // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
+        Destination::Exchange(_) => &replay.messages[replay.messages.len() - 1 - n],
     }
 }
