@@ -422,8 +422,8 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let memory_bytes = budget::total_memory(config, memory_total);
     leveret_management::scale_to_memory(memory_bytes);
     let watermark = budget::watermark_or_default(config, memory_total);
-    handshake_memory::scale_to_watermark(watermark);
-    memory_wait::scale_to_memory(memory_bytes, watermark);
+    handshake_memory::scale_to_memory(memory_bytes, watermark);
+    memory_wait::scale_to_memory(memory_bytes);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, memory_total) {

@@ -15,8 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::monitor::resources;
 
-/// The bytes of a handshake that need no room, so that a login with a password always passes.
-const FREE_BYTES: usize = 4096;
+/// The size up to which a handshake is closed only if the memory is full, so that larger ones
+/// cannot lock out a login with a password.
+const SMALL_BYTES_MAX: usize = 4096;
+
+/// How far on the way from the watermark to the limit the memory counts as full, in eighths.
+const FULL_EIGHTHS: u64 = 5;
 
 /// The most bytes per read. Input behind a login then stays in the socket, and the buffer of an
 /// HTTP connection, which grows with its reads, stays small.
@@ -26,13 +30,24 @@ pub(super) const READ_BYTES_MAX: usize = 16 * 1024;
 const WATERMARK_SHARE: u64 = 6;
 
 /// The room for the handshakes of all listeners.
-static ROOM: Room = Room::new(usize::MAX, u64::MAX);
+static ROOM: Room = Room::new(usize::MAX, u64::MAX, u64::MAX);
 
-/// Fits the room for handshakes to the memory watermark.
-pub(crate) fn scale_to_watermark(watermark_bytes: u64) {
+/// Fits the room for handshakes to the memory of the container or machine, and its watermark.
+pub(crate) fn scale_to_memory(memory_bytes: u64, watermark_bytes: u64) {
     let room_bytes = watermark_bytes / WATERMARK_SHARE;
     ROOM.limit.store(usize::try_from(room_bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     ROOM.short_from.store(watermark_bytes - room_bytes, Ordering::Relaxed);
+    let full_bytes = watermark_bytes + (memory_bytes - watermark_bytes) / 8 * FULL_EIGHTHS;
+    ROOM.full_from.store(full_bytes, Ordering::Relaxed);
+}
+
+/// Returns whether the memory has no room even for small handshakes.
+pub(super) fn is_memory_full() -> bool {
+    has_reached(&ROOM.full_from)
+}
+
+fn has_reached(resident_bytes: &AtomicU64) -> bool {
+    resources::resident_bytes().unwrap_or(0) >= resident_bytes.load(Ordering::Relaxed)
 }
 
 struct Room {
@@ -40,16 +55,18 @@ struct Room {
     limit: AtomicUsize,
     /// The resident bytes from which the limit applies.
     short_from: AtomicU64,
+    /// The same for small handshakes.
+    full_from: AtomicU64,
 }
 
 impl Room {
-    const fn new(limit: usize, short_from: u64) -> Self {
-        let short_from = AtomicU64::new(short_from);
-        Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit), short_from }
-    }
-
-    fn is_memory_short(&self) -> bool {
-        resources::resident_bytes().unwrap_or(0) >= self.short_from.load(Ordering::Relaxed)
+    const fn new(limit: usize, short_from: u64, full_from: u64) -> Self {
+        Self {
+            used: AtomicUsize::new(0),
+            limit: AtomicUsize::new(limit),
+            short_from: AtomicU64::new(short_from),
+            full_from: AtomicU64::new(full_from),
+        }
     }
 }
 
@@ -68,14 +85,16 @@ impl Default for HandshakeCharge {
 impl HandshakeCharge {
     /// Records that the handshake holds `held_bytes`. After an error the caller must close it.
     pub(super) fn grow_to(&mut self, held_bytes: usize) -> io::Result<()> {
-        let further = held_bytes.saturating_sub(FREE_BYTES + self.bytes);
+        let further = held_bytes.saturating_sub(self.bytes);
         if further == 0 {
             return Ok(());
         }
         self.bytes += further;
         let used = self.room.used.fetch_add(further, Ordering::Relaxed) + further;
         let limit = self.room.limit.load(Ordering::Relaxed);
-        if used > limit && self.room.is_memory_short() {
+        let is_small = held_bytes <= SMALL_BYTES_MAX;
+        let applies_from = if is_small { &self.room.full_from } else { &self.room.short_from };
+        if used > limit && has_reached(applies_from) {
             return Err(io::Error::other(format!(
                 "memory is short, and clients that have not logged in hold over {limit} bytes"
             )));
@@ -201,34 +220,42 @@ mod tests {
 
     #[test]
     fn limit_applies_only_while_memory_is_short() {
-        static SMALL: Room = Room::new(100, u64::MAX);
-        assert!(HandshakeCharge { room: &SMALL, bytes: 0 }.grow_to(1 << 20).is_ok());
+        static FREE: Room = Room::new(100, u64::MAX, u64::MAX);
+        assert!(HandshakeCharge { room: &FREE, bytes: 0 }.grow_to(1 << 20).is_ok());
     }
 
     #[test]
-    fn only_growth_beyond_the_free_bytes_needs_room() {
-        static SMALL: Room = Room::new(100, 0);
+    fn small_handshakes_pass_while_memory_is_short() {
+        static SHORT: Room = Room::new(10_000, 0, u64::MAX);
         let [mut first, mut second, mut third] =
-            [(); 3].map(|()| HandshakeCharge { room: &SMALL, bytes: 0 });
-        assert!(first.grow_to(FREE_BYTES + 100).is_ok());
-        assert!(second.grow_to(FREE_BYTES).is_ok());
-        assert!(second.grow_to(FREE_BYTES + 1).is_err());
-        assert!(first.grow_to(FREE_BYTES + 100).is_ok());
+            [(); 3].map(|()| HandshakeCharge { room: &SHORT, bytes: 0 });
+        assert!(first.grow_to(10_000).is_ok());
+        assert!(second.grow_to(SMALL_BYTES_MAX).is_ok());
+        assert!(second.grow_to(SMALL_BYTES_MAX + 1).is_err());
+        assert!(first.grow_to(10_000).is_ok());
         drop((first, second));
-        assert!(third.grow_to(FREE_BYTES + 100).is_ok());
+        assert!(third.grow_to(10_000).is_ok());
+    }
+
+    #[test]
+    fn small_handshakes_share_the_limit_while_memory_is_full() {
+        static FULL: Room = Room::new(100, 0, 0);
+        let [mut first, mut second] = [(); 2].map(|()| HandshakeCharge { room: &FULL, bytes: 0 });
+        assert!(first.grow_to(100).is_ok());
+        assert!(second.grow_to(1).is_err());
     }
 
     #[test]
     fn meter_counts_the_largest_head_and_no_body() {
-        static SMALL: Room = Room::new(100, 0);
+        static SHORT: Room = Room::new(10_000, 0, u64::MAX);
         let meter = Meter::default();
-        meter.0.lock().charge.room = &SMALL;
+        meter.0.lock().charge.room = &SHORT;
         for _ in 0..3 {
-            assert!(meter.add(FREE_BYTES + 100).is_ok());
+            assert!(meter.add(10_000).is_ok());
             meter.suspend();
             assert!(meter.add(1 << 20).is_ok());
             meter.restart();
         }
-        assert!(meter.add(FREE_BYTES + 101).is_err());
+        assert!(meter.add(10_001).is_err());
     }
 }

@@ -42,6 +42,7 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ConnectionSlots {
     free: Arc<Semaphore>,
     n: u32,
+    memory: Arc<MemoryWait>,
 }
 
 impl ConnectionSlots {
@@ -49,7 +50,7 @@ impl ConnectionSlots {
     #[must_use]
     pub fn new(sockets: u64) -> Self {
         let n = u32::try_from(sockets).unwrap_or(u32::MAX).min(SLOTS_MAX);
-        Self { free: Arc::new(Semaphore::new(n as usize)), n }
+        Self { free: Arc::new(Semaphore::new(n as usize)), n, memory: Arc::default() }
     }
 
     /// Returns the total number of slots.
@@ -203,10 +204,9 @@ impl Acceptor {
         let options = StreamOptions::new(listener.io(), self.tcp_keepalive);
         let mut exhausted = false;
         let mut last_full_warning = None;
-        let mut memory = MemoryWait::default();
         for n in 1_u64.. {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
-            memory.wait(port, || self.slots.n_taken()).await;
+            self.slots.memory.wait(port, || self.slots.n_taken()).await;
             let accepted = listener.accept().await;
             let start = |(stream, remote)| {
                 let peer = prepare(&stream, remote, options)?;
