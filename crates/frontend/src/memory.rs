@@ -33,6 +33,9 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
 pub const UNCOUNTED_BYTES_MAX: usize = 32 * 1024;
 
+/// The least value of [`MemoryLimits::copies_max`].
+const COPIES_BYTES_MIN: usize = 8 << 20;
+
 /// See [`IncompleteInput::is_under_way`]. It is more than one read brings.
 const UNDER_WAY_BYTES: usize = 512 * 1024;
 
@@ -91,10 +94,13 @@ impl MemoryLimits {
         3 * self.total
     }
 
-    /// Returns the most that the copies of one message may take: three quarters of the memory,
-    /// since the overdraft is an eighth.
-    pub(crate) fn copies_max(self) -> usize {
-        self.overdraft.saturating_mul(6)
+    /// Returns the most that the copies of one message may take if they are made at once. The
+    /// store's buffers need the difference for a persistent one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copies_max(self, is_persistent: bool) -> usize {
+        let n_overdrafts = if is_persistent { 4 } else { 6 };
+        self.overdraft.saturating_mul(n_overdrafts).max(COPIES_BYTES_MIN)
     }
 
     /// Returns the size of the largest message that needs no turn.

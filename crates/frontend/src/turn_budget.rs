@@ -101,10 +101,7 @@ pub(crate) fn check_fan_out(
         return Ok(());
     }
     let bytes_each = record.stored_len() + broker.sections().as_bytes().len();
-    let copies_max = broker.environment().memory.limits().copies_max();
-    // The store's buffers for a persistent message take a part of that.
-    let bytes_max = if record.persistent { copies_max / 3 * 2 } else { copies_max };
-    let bytes_max = bytes_max.max(COPIED_BYTES_MAX);
+    let bytes_max = broker.environment().memory.limits().copies_max(record.persistent);
     if n_queues * bytes_each > bytes_max {
         return Err(PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max });
     }

@@ -32,7 +32,7 @@ use smallvec::SmallVec;
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
-use crate::state::{ExchangeCell, NodeState, Peers, QueueCell, Turn};
+use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, Turn};
 use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
@@ -186,7 +186,19 @@ impl Router {
         self.state.journal().scale_to_memory(Limits::get().own_backlog_bytes)
     }
 
+    fn fits_memory(&self, targets: &Targets, message: &InternalMessage<'_>) -> bool {
+        LetterRoom(&self.state).holds_at_once(message.block, targets.n_publishes())
+    }
+
+    /// Publishes a message without a confirm. Like a client's, it is refused if it does not fit.
     fn send_to(&self, targets: &Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
+        if !self.fits_memory(targets, message) {
+            self.tracked_confirm(targets.screening, 0, None, turn);
+            for cell in &targets.cells {
+                self.state.record_drop_in(cell.id, DropCause::Refused, 1, turn);
+            }
+            return;
+        }
         let confirm = self.tracked_confirm(targets.screening, targets.n_publishes(), None, turn);
         for cell in &targets.cells {
             self.publish_each(

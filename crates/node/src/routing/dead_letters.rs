@@ -238,6 +238,9 @@ impl DeadLetterRouter {
         }
         let is_per_target =
             is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty());
+        if !is_per_target && !self.router.fits_memory(&targets, message) {
+            report_held(&source, message.exchange, DropCause::DeadLetterRefused, now);
+        }
         let n_answers = if is_per_target { targets.cells.len() } else { 1 };
         if targets.n_publishes() > n_answers {
             source.queue.lock().log_mut().keep_letter_id(position);
@@ -276,7 +279,10 @@ impl DeadLetterRouter {
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let wanted = |to: &QueueMeta| if is_resent { lacking.contains(&to.id) } else { wanted(to) };
         let targets = self.router.targets(vhost, message, wanted, screening, turn.now);
-        if targets.cells.is_empty() || (!is_resent && targets.screening.ticket.is_some()) {
+        if targets.cells.is_empty()
+            || (!is_resent && targets.screening.ticket.is_some())
+            || !self.router.fits_memory(&targets, message)
+        {
             return self.send_to_all(&targets, message, letter, turn);
         }
         for cell in &targets.cells {
@@ -340,7 +346,8 @@ impl DeadLetterRouter {
         self.router.publish_each(cell, blocks, Some(confirm), letter.retry_policy.attempt(), turn);
     }
 
-    /// Publishes a letter with one outcome for all its targets, of which there may be none.
+    /// Publishes a letter with one outcome for all its targets, of which there may be none. If its
+    /// copies do not fit the memory, it stays with its source.
     pub(super) fn send_to_all(
         &self,
         targets: &Targets,
@@ -369,6 +376,11 @@ impl DeadLetterRouter {
                 is_done,
                 dropped: is_done.then_some(cause),
             });
+        }
+        if !self.router.fits_memory(targets, message) {
+            self.router.tracked_confirm(screening, 0, None, turn);
+            let outcome = LetterOutcome { letter, is_done: false, dropped: None };
+            return turn.letter_outcomes.push(outcome);
         }
         let n = targets.n_publishes();
         let attempt = letter.retry_policy.attempt();
@@ -441,7 +453,7 @@ impl DeadLetterRouter {
     }
 }
 
-/// Notes that a letter stays in its queue because it has no target, and logs the first of a series.
+/// Notes that a letter stays in its queue, and logs the first of a series.
 fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timestamp) {
     let mut queue = source.queue.lock();
     if !queue.log_mut().note_held_letter(cause, now) {
@@ -452,6 +464,7 @@ fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timest
     drop(queue);
     let why = match cause {
         DropCause::DeadLetterCycle => "their route is a cycle",
+        DropCause::DeadLetterRefused => "their copies for all queues do not fit the memory",
         _ => "they have no route",
     };
     warn!(

@@ -48,8 +48,14 @@ impl GroupLetterRouter<'_> {
             return self.letters.send_to_all(&targets, &message, letter, turn);
         }
         self.answer(letter, GroupLetterAnswer::Routed(targets.cells.len()), turn);
-        for cell in &targets.cells {
-            self.letters.send_to_one(cell, &targets, &message, letter, turn);
+        let n_copies_max = LetterRoom(self.state).n_copies_max(&block);
+        for (n_earlier, cell) in targets.cells.iter().enumerate() {
+            if n_earlier < n_copies_max {
+                self.letters.send_to_one(cell, &targets, &message, letter, turn);
+            } else {
+                // The stream repeats the letter for the targets that have not taken it.
+                self.answer(letter, GroupLetterAnswer::Refused, turn);
+            }
         }
     }
 

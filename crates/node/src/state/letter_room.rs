@@ -50,6 +50,14 @@ impl LetterRoom<'_> {
         (bytes_max / block.byte_len()).max(NARROW_MAX)
     }
 
+    /// Returns whether the memory can hold the copies of a message that cannot be sent in steps,
+    /// beside those that paging has yet to catch up with.
+    pub(crate) fn holds_at_once(self, block: &Block, n_copies: usize) -> bool {
+        let bytes = n_copies * block.byte_len() + self.0.journal().pressure().overshoot_bytes();
+        n_copies <= NARROW_MAX
+            || bytes <= self.0.memory().limits().copies_max(block.is_persistent(0))
+    }
+
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.
     pub(crate) fn limit_unparked(self, queue: &mut Queue) {
         // The topology comes first in the lock order, so while it is changed the last limit stays.
@@ -66,15 +74,14 @@ impl LetterRoom<'_> {
         }
     }
 
-    /// Returns how many dead letters a deleted queue may send now.
-    pub(crate) fn step_of(self, queue: &QueueMeta) -> u64 {
-        if self.is_full() {
-            return 0;
-        }
+    /// Returns the step of a deleted queue as its number of rounds and the dead letters of each.
+    /// Letters that fan out go one by one, because only their copies show when the node is full.
+    pub(crate) fn step_of(self, queue: &QueueMeta) -> (usize, u64) {
         let topology = self.0.topology().read();
         let target = queue.settings.dead_letter.as_ref();
         let n_queues = target.map_or(0, |it| fan_out(&topology, &queue.vhost, &it.exchange));
-        UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1)) as u64
+        let n_letters = UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1));
+        if n_queues <= NARROW_MAX { (1, n_letters as u64) } else { (n_letters, 1) }
     }
 
     pub(crate) fn is_full(self) -> bool {

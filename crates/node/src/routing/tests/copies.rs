@@ -1,14 +1,15 @@
-//! Tests that replays and traces stay within the node's memory.
+//! Tests that replays, traces and the copies of dead letters stay within the node's memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_engine::{Command, QueueId, Value};
-use leveret_frontend::memory::MemoryUse;
+use leveret_engine::drops::DropCause;
+use leveret_engine::{Command, Destination, QueueId, Settlement, Value};
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
-use super::{n_ready, take_numbers};
+use super::{n_ready, settle_all, take_numbers, text};
 use crate::state::PressureReading;
-use crate::testing::amqp::{Standalone, bind, exchange};
+use crate::testing::amqp::{Standalone, bind, exchange, short, table};
 
 const LENGTH: i64 = 300;
 
@@ -91,4 +92,171 @@ fn traced_body_counts_in_the_budget_until_its_trace_is_gone() {
     broker.node.purge_queue("/", "traces", broker.now).unwrap();
     broker.sync();
     assert_eq!(counted(), 0);
+}
+
+#[test]
+fn bind_is_refused_while_the_lists_of_replays_fill_their_share() {
+    let (mut broker, _) = with_long_history();
+    broker.node.set_memory_limits(MemoryLimits::new(1 << 30, 100));
+    broker.queue("second", &[]);
+    let bind_second = |broker: &Standalone| {
+        broker.node.propose(bind("x", "second"), broker.now, Box::new(|_| {}))
+    };
+    set_room(&broker, -1);
+    begin_bind(&broker);
+    let error = bind_second(&broker).unwrap().unwrap_err();
+    assert!(error.to_string().contains("when earlier binds have been answered"), "{error}");
+
+    set_room(&broker, i64::MAX);
+    broker.pass(1000);
+    assert!(bind_second(&broker).is_none());
+}
+
+/// With [`large_headers`], the copies for this many queues exceed [`SMALL`].
+const N_WIDE: usize = 200;
+const SMALL: MemoryLimits = MemoryLimits::new(4 << 20, 1 << 20);
+
+fn large_headers() -> [(&'static str, Value); 3] {
+    let padding = text(&"x".repeat(60_000));
+    [("n", Value::Long(1)), ("x-deduplication-header", Value::Long(1)), ("padding", padding)]
+}
+
+/// Limits the memory, and binds `n` new queues to an exchange.
+fn fan_out(broker: &Standalone, exchange: &str, n: usize) -> Vec<QueueId> {
+    broker.node.set_memory_limits(SMALL);
+    let add = |n: usize| {
+        let name = format!("target-{n}");
+        let queue = broker.queue(&name, &[]);
+        let Command::Bind(mut spec) = bind(exchange, &name) else { unreachable!() };
+        spec.key = b"#"[..].into();
+        broker.apply(Command::Bind(spec));
+        queue
+    };
+    (0..n).map(add).collect()
+}
+
+fn n_copies(broker: &Standalone, queues: &[QueueId]) -> usize {
+    queues.iter().map(|queue| n_ready(&broker.node, *queue) as usize).sum()
+}
+
+fn n_dropped(broker: &Standalone, cause: DropCause) -> usize {
+    let history = broker.node.stats().drops().history.lock();
+    history.iter().filter(|(it, _)| it.cause == cause).map(|(it, _)| it.n as usize).sum()
+}
+
+fn publish_large(broker: &Standalone, to: (&str, &str), n: usize) {
+    let mut client = broker.connect();
+    for _ in 0..n {
+        client.publish(to.0, to.1, &large_headers()).flush(broker.now);
+        broker.sync();
+    }
+}
+
+#[test]
+fn trace_whose_copies_do_not_fit_is_counted_as_refused() {
+    let broker = Standalone::new();
+    let targets = fan_out(&broker, "amq.rabbitmq.trace", N_WIDE);
+    broker.apply(Command::SetTracing { vhost: "/".into(), on: true });
+    publish_large(&broker, ("", "none"), 1);
+    assert_eq!((n_copies(&broker, &targets), n_dropped(&broker, DropCause::Refused)), (0, N_WIDE));
+    broker.connect().publish("", "none", &[]).flush(broker.now);
+    broker.sync();
+    assert_eq!(n_copies(&broker, &targets), N_WIDE);
+}
+
+#[test]
+fn replayed_message_whose_copies_do_not_fit_is_counted_as_refused() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "x-recent-history", &[]));
+    broker.apply(exchange("wide", "fanout", &[]));
+    let targets = fan_out(&broker, "wide", N_WIDE);
+    publish_large(&broker, ("x", ""), 1);
+    let Command::Bind(mut spec) = bind("x", "") else { unreachable!() };
+    spec.destination = Destination::Exchange("wide".into());
+    broker.node.propose(Command::Bind(spec), broker.now, Box::new(|_| {}));
+    broker.pass(1000);
+    assert_eq!((n_copies(&broker, &targets), n_dropped(&broker, DropCause::Refused)), (0, N_WIDE));
+}
+
+#[test]
+fn deduplicated_letter_stays_in_its_queue_until_its_copies_fit() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "x-message-deduplication", &[("x-cache-size", Value::Int(9))]));
+    let targets = fan_out(&broker, "x", N_WIDE);
+    let source = broker.queue("source", &[("x-dead-letter-exchange", text("x"))]);
+    publish_large(&broker, ("", "source"), 1);
+    assert_eq!(settle_all(&broker, source, Settlement::Reject), [1]);
+    broker.sync();
+    broker.pass(3000);
+    assert_eq!(n_copies(&broker, &targets), 0);
+    let cell = broker.node.state().queues().get(source).unwrap();
+    let troubles = cell.queue.lock().troubles(broker.now);
+    assert_eq!(troubles.held_letters, Some(DropCause::DeadLetterRefused));
+
+    broker.node.set_memory_limits(MemoryLimits::NONE);
+    broker.pass(3000);
+    assert_eq!(n_copies(&broker, &targets), N_WIDE);
+}
+
+#[test]
+fn large_letter_of_a_group_reaches_its_queues_in_steps() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "fanout", &[]));
+    let targets = fan_out(&broker, "x", N_WIDE);
+    broker.queue("events", &[("x-queue-type", text("stream"))]);
+    publish_large(&broker, ("", "events"), 1);
+    let group = [("x-stream-group", text("g")), ("x-stream-offset", text("first"))];
+    let arguments = table(&[&group[..], &[("x-dead-letter-exchange", text("x"))]].concat());
+    let arguments = arguments.to_bytes();
+    let length = (arguments.len() as u32).to_be_bytes();
+    let mut member = broker.connect();
+    member.method(1, (60, 10), &[0, 0, 0, 0, 0, 10, 0]);
+    let consume = [&[0, 0][..], &short("events"), &[0, 0], &length, &arguments];
+    member.method(1, (60, 20), &consume.concat());
+    for _ in 0..5 {
+        member.flush(broker.now);
+        broker.sync();
+        broker.pass(10);
+    }
+    assert_eq!(member.n_received, 1);
+    member.method(1, (60, 90), &[&1_u64.to_be_bytes()[..], &[0]].concat());
+    member.flush(broker.now);
+    broker.sync();
+    assert!((1..N_WIDE / 2).contains(&n_copies(&broker, &targets)));
+    broker.pass(120_000);
+    assert!(targets.iter().all(|queue| n_ready(&broker.node, *queue) == 1));
+}
+
+/// Deletes a queue with `n` large dead letters that wait for room, and returns their targets.
+fn delete_with_letters(broker: &Standalone, n: usize, n_targets: usize) -> Vec<QueueId> {
+    broker.apply(exchange("x", "fanout", &[]));
+    let targets = fan_out(broker, "x", n_targets);
+    let source = broker.queue("source", &[("x-dead-letter-exchange", text("x"))]);
+    publish_large(broker, ("", "source"), n);
+    set_room(broker, -1);
+    assert_eq!(settle_all(broker, source, Settlement::Reject).len(), n);
+    broker.sync();
+    broker.apply(Command::DeleteQueue { vhost: "/".into(), name: "source".into(), id: None });
+    targets
+}
+
+#[test]
+fn deleted_queue_sends_large_letters_as_the_node_has_room() {
+    let mut broker = Standalone::new();
+    let targets = delete_with_letters(&broker, 10, 20);
+    set_room(&broker, 1);
+    broker.pass(100);
+    assert_eq!(n_copies(&broker, &targets), 20);
+    set_room(&broker, i64::MAX);
+    broker.pass(1000);
+    assert_eq!(n_copies(&broker, &targets), 10 * 20);
+}
+
+#[test]
+fn deleted_queue_that_gives_up_sends_only_the_letters_that_fit() {
+    let mut broker = Standalone::new();
+    let targets = delete_with_letters(&broker, 10, 20);
+    broker.pass(61_000);
+    let n_sent = n_copies(&broker, &targets) / 20;
+    assert_eq!((n_sent, n_dropped(&broker, DropCause::QueueDeleted)), (6, 4));
 }
