@@ -94,11 +94,9 @@ impl MemoryLimits {
         3 * self.total
     }
 
-    /// Returns the most that the copies of one message may take if they are made at once. The
-    /// store's buffers need the difference for a persistent one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn copies_max(self, is_persistent: bool) -> usize {
+    /// Returns the most that the copies of one message may take: three quarters of the memory,
+    /// since the overdraft is an eighth, or half beside the store's buffers.
+    pub(crate) fn copies_max(self, is_persistent: bool) -> usize {
         let n_overdrafts = if is_persistent { 4 } else { 6 };
         self.overdraft.saturating_mul(n_overdrafts).max(COPIES_BYTES_MIN)
     }
@@ -315,7 +313,7 @@ impl MemoryBudget {
         if bytes.len() <= UNCOUNTED_BYTES_MAX {
             return bytes;
         }
-        Tracked::wrap(self.charge(purpose, bytes.len()), bytes)
+        keep_charge(self.charge(purpose, bytes.len()), bytes)
     }
 
     /// Like [`Self::track`], for a large body that a client of `vhost` has published.
@@ -324,14 +322,7 @@ impl MemoryBudget {
         let charge = self.charge_in(vhost, MemoryUse::Messages, bytes.len());
         // Another holder may be the largest now.
         self.wake_admissible();
-        Tracked::wrap(charge, bytes)
-    }
-
-    /// Like [`Self::track`], for a body that the caller counts. A huge one still prolongs the turn.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn track_turn(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        Tracked::wrap(self.charge(MemoryUse::Messages, 0), bytes)
+        keep_charge(charge, bytes)
     }
 
     /// Prolongs the turn until the result is dropped, if `bytes` are huge.
@@ -540,21 +531,24 @@ impl Drop for Reservation {
     }
 }
 
-/// The owner of a tracked body.
-struct Tracked {
+/// Returns the same bytes, which keep `charge` and any turn until their last slice is dropped.
+fn keep_charge(charge: Charge, bytes: Bytes) -> Bytes {
+    let turn = charge.budget.hold_turn(bytes.len());
+    with_guard(bytes, (charge, turn))
+}
+
+/// Returns the same bytes, which keep `guard` until their last slice is dropped.
+#[must_use]
+pub fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
+}
+
+struct Guarded<G> {
     bytes: Bytes,
-    _charge: Charge,
-    _turn: Option<Arc<()>>,
+    _guard: G,
 }
 
-impl Tracked {
-    fn wrap(charge: Charge, bytes: Bytes) -> Bytes {
-        let turn = charge.budget.hold_turn(bytes.len());
-        Bytes::from_owner(Self { bytes, _charge: charge, _turn: turn })
-    }
-}
-
-impl AsRef<[u8]> for Tracked {
+impl<G> AsRef<[u8]> for Guarded<G> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

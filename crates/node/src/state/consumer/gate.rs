@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
 use leveret_engine::{Block, Corrupt, Delivery};
-use leveret_frontend::memory::{MemoryBudget, MemoryLimits, UNCOUNTED_BYTES_MAX, untracked_bytes};
+use leveret_frontend::memory::{
+    MemoryBudget, MemoryLimits, UNCOUNTED_BYTES_MAX, untracked_bytes, with_guard,
+};
 use parking_lot::Mutex;
 
 use crate::state::{Peers, unpack_received};
@@ -140,7 +141,7 @@ impl DeliveryGate {
                 return body;
             }
             let charge = self.charge(leader, Part::LargeBody(body.len()));
-            Bytes::from_owner(UnreadBody { body, _charge: charge })
+            with_guard(body, charge)
         });
         Ok(block)
     }
@@ -184,18 +185,6 @@ impl Drop for UnreadCharge {
         for leader in unread.remove(self.part, limits) {
             self.gate.request_hold(leader, unread.hold(limits));
         }
-    }
-}
-
-/// The owner of a counted body.
-struct UnreadBody {
-    body: Bytes,
-    _charge: UnreadCharge,
-}
-
-impl AsRef<[u8]> for UnreadBody {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
     }
 }
 

@@ -13,7 +13,7 @@ use leveret_cluster::replication::{Entry, OpLog, Payload};
 use leveret_engine::Corrupt;
 use leveret_engine::queue::storage::ops::encode::read_ops_sharing;
 use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
-use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX, with_guard};
 use parking_lot::Mutex;
 
 use super::applier::{EntryOps, decode_entry_ops};
@@ -38,12 +38,6 @@ struct Lender {
 struct Loan {
     charge: Weak<Mutex<Charge>>,
     bytes: usize,
-}
-
-/// The owner of a lent body.
-struct Lent {
-    body: Bytes,
-    _charge: Arc<Mutex<Charge>>,
 }
 
 impl Loans {
@@ -105,7 +99,7 @@ fn lend_or_copy(
     }
     let charge = Arc::new(Mutex::new(memory.charge(MemoryUse::Messages, 0)));
     loans.push(Loan { charge: Arc::downgrade(&charge), bytes });
-    memory.track_turn(Bytes::from_owner(Lent { body, _charge: charge }))
+    with_guard(body, (charge, memory.hold_turn(bytes)))
 }
 
 impl Lender {
@@ -119,12 +113,6 @@ impl Drop for Loan {
         if let Some(charge) = self.charge.upgrade() {
             charge.lock().resize(self.bytes);
         }
-    }
-}
-
-impl AsRef<[u8]> for Lent {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
     }
 }
 
