@@ -3,7 +3,6 @@
 //! All but peek go through a [`leveret_frontend::LocalClient`], so permissions, limits and
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
-mod memory_wait;
 pub(super) mod payload;
 pub(crate) mod session;
 
