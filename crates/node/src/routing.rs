@@ -2,13 +2,13 @@
 //! messages. The client protocols route their own publishes.
 
 mod dead_letters;
+mod fan_out;
 mod grants;
 mod group_letters;
 mod history;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::limits::Limits;
@@ -29,13 +29,17 @@ use leveret_frontend::memory::untracked_bytes;
 use leveret_frontend::{Screening, Tap, TapEvent};
 use smallvec::SmallVec;
 
+use self::fan_out::Recipients;
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
-use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, Turn};
+use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, RuleCopies, Turn};
 use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
+
+/// The time between two looks for room for a replay or a fan-out, in milliseconds.
+const RETRY_MS: u64 = 5;
 
 /// The publisher of traces, events and replays.
 pub(crate) const BROKER: Source<&str> = Source::internal(SourceKind::Broker, "");
@@ -58,28 +62,25 @@ struct Targets {
     /// Whether the message is addressed to a queue or a topic whose status refuses it.
     is_closed: bool,
     screening: Screening,
-    /// All that a queue gets in place of the message, if the rules of a topic made copies for it.
-    copies: BTreeMap<QueueId, Vec<Block>>,
+    copies: RuleCopies,
+    /// Whether the copies may be made in steps.
+    may_wait: bool,
 }
 
 impl Targets {
-    /// Returns the blocks to publish to one of the queues, each with one record.
-    fn blocks<'a>(
-        &'a self,
-        queue: QueueId,
-        message: &'a InternalMessage<'a>,
-    ) -> impl ExactSizeIterator<Item = Block> {
-        let copies = self.copies.get(&queue);
-        let blocks = copies.map_or_else(|| std::slice::from_ref(message.block), Vec::as_slice);
-        blocks.iter().enumerate().map(|(n, block)| match message.id {
-            Some(id) => block.with_send_id(id.of_copy(n as u64)),
-            None => block.clone(),
-        })
+    /// Returns the number of publishes to one of the queues.
+    fn n_publishes_to(&self, queue: QueueId) -> usize {
+        self.copies.get(&queue).map_or(1, Vec::len)
     }
 
     /// Returns the number of publishes to all queues.
     fn n_publishes(&self) -> usize {
-        self.cells.iter().map(|cell| self.copies.get(&cell.id).map_or(1, Vec::len)).sum()
+        self.cells.iter().map(|cell| self.n_publishes_to(cell.id)).sum()
+    }
+
+    /// Returns all queues, each with the same confirm.
+    fn recipients(&self, confirm: Option<ConfirmRun>) -> Recipients {
+        self.cells.iter().map(|cell| (Arc::clone(cell), confirm)).collect()
     }
 }
 
@@ -144,8 +145,8 @@ impl Router {
         Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
     }
 
-    /// Routes a message and publishes it to the queues that match `wanted`. If there are none,
-    /// returns the drop cause to record for a dead letter.
+    /// Routes a message and publishes it at once to the queues that match `wanted`, so that one
+    /// commit moves it. If there are none, returns the drop cause to record for a dead letter.
     pub(crate) fn send(
         &self,
         vhost: &str,
@@ -155,12 +156,13 @@ impl Router {
     ) -> Option<DropCause> {
         let targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
-        self.send_to(&targets, message, turn);
+        self.send_to(Targets { may_wait: false, ..targets }, message, turn);
         dropped
     }
 
     /// Publishes a trace or an event. Monitoring must not block clients, so the message is dropped
     /// for a queue whose backlog is at the limit, or whose allowance during a disk alarm is used.
+    /// One that needs steps is also dropped if another message takes them.
     pub(crate) fn send_diagnostic(
         &self,
         vhost: &str,
@@ -169,13 +171,17 @@ impl Router {
     ) {
         let mut targets = self.targets(vhost, message, |_| true, Screening::default(), turn.now);
         let bytes = grants::size_of_copy(message.block.record(0));
+        targets.may_wait =
+            LetterRoom(&self.state).exceeds_step(message.block, targets.n_publishes());
+        let is_line_taken = targets.may_wait && !self.state.fan_outs().is_empty();
         targets.cells.retain(|cell| {
-            let is_full =
-                self.is_backlog_full(cell) || !grants::admit_copy(&self.state, cell.id, bytes);
+            let is_full = is_line_taken
+                || self.is_backlog_full(cell)
+                || !grants::admit_copy(&self.state, cell.id, bytes);
             self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });
-        self.send_to(&targets, message, turn);
+        self.send_to(targets, message, turn);
     }
 
     fn is_backlog_full(&self, cell: &QueueCell) -> bool {
@@ -186,29 +192,9 @@ impl Router {
         self.state.journal().scale_to_memory(Limits::get().own_backlog_bytes)
     }
 
-    fn fits_memory(&self, targets: &Targets, message: &InternalMessage<'_>) -> bool {
-        LetterRoom(&self.state).holds_at_once(message.block, targets.n_publishes())
-    }
-
-    /// Publishes a message without a confirm. Like a client's, it is refused if it does not fit.
-    fn send_to(&self, targets: &Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
-        if !self.fits_memory(targets, message) {
-            self.tracked_confirm(targets.screening, 0, None, turn);
-            for cell in &targets.cells {
-                self.state.record_drop_in(cell.id, DropCause::Refused, 1, turn);
-            }
-            return;
-        }
+    fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
         let confirm = self.tracked_confirm(targets.screening, targets.n_publishes(), None, turn);
-        for cell in &targets.cells {
-            self.publish_each(
-                cell,
-                targets.blocks(cell.id, message),
-                confirm,
-                Attempt::Final,
-                turn,
-            );
-        }
+        self.publish_to(targets.recipients(confirm), targets, message, Attempt::Final, turn);
     }
 
     /// Publishes blocks of one record to a queue, which answers `confirm` for each.
@@ -242,7 +228,8 @@ impl Router {
             if_none,
             is_closed: false,
             screening,
-            copies: BTreeMap::new(),
+            copies: RuleCopies::new(),
+            may_wait: true,
         };
         let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };

@@ -7,6 +7,7 @@ mod consumer;
 mod demand;
 mod drop_samples;
 mod exchanges;
+mod fan_outs;
 mod histories;
 mod huge_turns;
 mod ids;
@@ -67,6 +68,7 @@ use rand::{RngCore, SeedableRng};
 
 use self::connections::ConnectionTable;
 use self::exchanges::ExchangeTable;
+use self::fan_outs::FanOutLine;
 use self::ids::Ids;
 use self::journal::Journal;
 use self::lease::NodeLease;
@@ -86,6 +88,7 @@ pub(crate) use self::consumer::{
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
+pub(crate) use self::fan_outs::{FanOut, Recipient, RuleCopies};
 pub(crate) use self::histories::HistoryReading;
 pub(crate) use self::ids::{
     IdMap, attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
@@ -147,6 +150,7 @@ pub(crate) struct NodeState {
     queues: QueueTable,
     exchanges: ExchangeTable,
     replays: ReplayLine,
+    fan_outs: FanOutLine,
     environment: Environment,
     memory_credit: MemoryCredit,
     huge_turns: HugeTurns,
@@ -211,6 +215,7 @@ impl NodeState {
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
             replays: ReplayLine::default(),
+            fan_outs: FanOutLine::default(),
             environment,
             memory_credit,
             huge_turns: HugeTurns::default(),
@@ -322,6 +327,10 @@ impl NodeState {
     /// Returns the binds that wait for the replay of a recent history.
     pub(crate) fn replays(&self) -> &ReplayLine {
         &self.replays
+    }
+
+    pub(crate) fn fan_outs(&self) -> &FanOutLine {
+        &self.fan_outs
     }
 
     /// Returns the ops that wait for a group commit.

@@ -126,23 +126,20 @@ impl QueueCloser {
 
     fn step(&self, sending: &mut Sending, turn: &mut Turn<'_>) {
         let Sending { cell, meta, letters, last_step } = sending;
+        let n_max = LetterRoom(&self.state).step_of(meta);
         // A node that is not current may be missing a binding.
-        if !self.state.is_current(turn.now)
+        if n_max == 0
+            || !self.state.is_current(turn.now)
             || self.state.letters().n_unanswered(cell.id) >= UNANSWERED_COPIES_MAX
         {
             return;
         }
-        let room = LetterRoom(&self.state);
-        let (n_rounds, n_letters) = room.step_of(meta);
-        for _ in (0..n_rounds).take_while(|_| !room.is_full()) {
-            let send = |queue: &mut Queue, fx: &mut Effects| {
-                queue.log_mut().send_last_letters(letters, n_letters, fx)
-            };
-            let sent = self.executor.with_queue(cell, turn, send);
-            self.dispatcher.finish(turn);
-            if sent.is_empty() {
-                break;
-            }
+        let send = |queue: &mut Queue, fx: &mut Effects| {
+            queue.log_mut().send_last_letters(letters, n_max, fx)
+        };
+        let sent = self.executor.with_queue(cell, turn, send);
+        self.dispatcher.finish(turn);
+        if !sent.is_empty() {
             *last_step = turn.now;
             self.executor.with_queue(cell, turn, |queue, fx| queue.forget_letters(sent, fx));
             self.dispatcher.finish(turn);

@@ -87,6 +87,7 @@ impl<'a> Resources<'a> {
 
     /// Runs a step of those replays, for a caller that does not run the node's timers yet.
     pub fn continue_replays(self, now: Timestamp) {
+        self.router.continue_fan_outs(&mut Turn::new(now));
         self.router.continue_replays(&mut Turn::new(now));
     }
 
@@ -100,7 +101,9 @@ impl<'a> Resources<'a> {
     pub fn n_volatile_letters(self) -> u64 {
         let (queues, deleted) = self.state.queues().all_and_deleted();
         let transient = queues.iter().filter(|cell| !cell.is_stored() || cell.id.is_transient());
-        transient.chain(deleted.closing.values()).map(|cell| cell.queue.lock().counts().dead).sum()
+        let parked = transient.chain(deleted.closing.values());
+        let n_parked: u64 = parked.map(|cell| cell.queue.lock().counts().dead).sum();
+        n_parked + self.state.fan_outs().len() as u64
     }
 
     /// Returns a count that grows while large commits or batches make progress.

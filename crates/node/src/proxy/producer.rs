@@ -17,7 +17,7 @@ use leveret_frontend::memory::{
 };
 use smallvec::SmallVec;
 
-use crate::state::{ConnectionHandle, UnconfirmedCharge, UnsentBlock};
+use crate::state::{ConnectionHandle, UnconfirmedCharge, UnsentBlock, connection_of};
 
 /// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
@@ -146,11 +146,10 @@ impl Producer {
         self.handle.is_some()
     }
 
-    /// Adds the retained blocks, if they are a client's.
+    /// Adds the retained blocks.
     pub(super) fn add_to(&self, stalled: &mut StalledPublishes) {
-        let Some(handle) = &self.handle else { return };
         for pending in &self.sent {
-            stalled.add(handle.id, &pending.block, PUBLISH_OVERHEAD_BYTES);
+            stalled.add(connection_of(self.id), &pending.block, PUBLISH_OVERHEAD_BYTES);
         }
     }
 

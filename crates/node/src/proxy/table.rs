@@ -321,7 +321,7 @@ impl ProxyState {
         }
     }
 
-    /// Adds the clients' publishes to `stalled`, if the queue was unavailable at the last review.
+    /// Adds the publishes to `stalled`, if the queue was unavailable at the last review.
     pub(super) fn add_stalled_publishes(&self, stalled: &mut StalledPublishes) {
         if self.degraded_since.is_some() {
             self.producers.values().for_each(|producer| producer.add_to(stalled));

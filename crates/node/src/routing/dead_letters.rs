@@ -26,7 +26,9 @@ use super::group_letters::GroupLetterRouter;
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
-use crate::state::{Letter, LetterOutcome, LetterRoom, NodeState, QueueCell, RetryPolicy, Turn};
+use crate::state::{
+    Letter, LetterOutcome, LetterRoom, NodeState, QueueCell, RetryPolicy, Service, Turn,
+};
 
 /// The pause of a queue whose letters find no [`LetterRoom`], in milliseconds.
 const ROOM_PAUSE_MS: u64 = 20;
@@ -199,7 +201,8 @@ impl DeadLetterRouter {
         }
         let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
         let body_bytes = message.block.record(0).body().len();
-        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange, body_bytes);
+        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange, body_bytes)
+            && !self.awaits_target(vhost, message, &wanted, now);
         let mut queue = source.queue.lock();
         if !has_room || queue.log().has_postponed_letter() {
             drop(queue);
@@ -238,20 +241,43 @@ impl DeadLetterRouter {
         }
         let is_per_target =
             is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty());
-        if !is_per_target && !self.router.fits_memory(&targets, message) {
-            report_held(&source, message.exchange, DropCause::DeadLetterRefused, now);
-        }
         let n_answers = if is_per_target { targets.cells.len() } else { 1 };
         if targets.n_publishes() > n_answers {
             source.queue.lock().log_mut().keep_letter_id(position);
         }
         if is_per_target {
-            self.send_to_each(&source, &targets, message, letter, turn);
+            self.send_to_admitted(&source, targets, message, letter, turn);
         } else {
-            self.send_to_all(&targets, message, letter, turn);
+            self.send_to_all(targets, message, letter, turn);
         }
         self.executor
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
+    }
+
+    /// Returns whether a letter must wait until a target has confirmed earlier ones. It does not
+    /// wait for an unavailable target that [`Self::send_to_admitted`] can leave out.
+    fn awaits_target(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        now: Timestamp,
+    ) -> bool {
+        let bytes_max = LetterRoom(&self.state).backlog_bytes_max();
+        let Some(bytes_max) = bytes_max.filter(|_| self.state.peers().membership().is_some())
+        else {
+            return false;
+        };
+        let preview = Screening { is_preview: true, ..Screening::default() };
+        let targets = self.router.targets(vhost, message, wanted, preview, now);
+        targets.cells.iter().any(|cell| {
+            self.origin.publishes().own_backlog(cell.id) > bytes_max
+                && (targets.screening.is_deferred || self.is_available(cell))
+        })
+    }
+
+    fn is_available(&self, cell: &QueueCell) -> bool {
+        self.state.peers().service(cell.id) == Service::Full
     }
 
     /// Publishes a parked letter of a deleted queue to the targets that lack it. It needs an id,
@@ -279,22 +305,17 @@ impl DeadLetterRouter {
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let wanted = |to: &QueueMeta| if is_resent { lacking.contains(&to.id) } else { wanted(to) };
         let targets = self.router.targets(vhost, message, wanted, screening, turn.now);
-        if targets.cells.is_empty()
-            || (!is_resent && targets.screening.ticket.is_some())
-            || !self.router.fits_memory(&targets, message)
-        {
-            return self.send_to_all(&targets, message, letter, turn);
+        if targets.cells.is_empty() || (!is_resent && targets.screening.ticket.is_some()) {
+            return self.send_to_all(targets, message, letter, turn);
         }
-        for cell in &targets.cells {
-            self.send_to_one(cell, &targets, message, letter, turn);
-        }
+        self.send_to_each(targets, message, letter, turn);
     }
 
-    /// Publishes a letter to the targets that its source queue admits, each with its own confirm.
-    fn send_to_each(
+    /// Publishes a letter to the targets that its source queue admits.
+    fn send_to_admitted(
         &self,
         source: &QueueCell,
-        routed: &Targets,
+        mut routed: Targets,
         message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
@@ -306,25 +327,23 @@ impl DeadLetterRouter {
         let targets: SmallVec<[_; 2]> = routed.cells.iter().map(target).collect();
         let admitted = source.queue.lock().log_mut().admit_letter(letter.position, &targets);
         let n_outcomes = turn.letter_outcomes.len();
-        let mut cells = routed.cells.iter();
-        let n_copies_max = LetterRoom(&self.state).n_copies_max(message.block);
-        for (n_earlier, id) in admitted.into_iter().enumerate() {
-            // The admitted queues are in the order of `cells`.
-            let Some(cell) = cells.find(|cell| cell.id == id) else { break };
-            let letter = Letter { target: Some(id), ..letter };
-            if n_earlier >= n_copies_max {
-                // The source holds it for this target, and later sends it there alone.
-                turn.letter_outcomes.push(LetterOutcome { letter, is_done: false, dropped: None });
-                continue;
-            }
-            if Regression::FullTargetDropsLetters.is_planted() && self.router.is_backlog_full(cell)
-            {
-                let is_done = letter.retry_policy == RetryPolicy::Once;
+        // The admitted queues are in the order of `cells`.
+        let mut admitted = admitted.into_iter().peekable();
+        routed.cells.retain(|cell| admitted.next_if_eq(&cell.id).is_some());
+        let is_memory_short = LetterRoom(&self.state).backlog_bytes_max().is_some();
+        routed.cells.retain(|cell| {
+            let is_dropped = Regression::FullTargetDropsLetters.is_planted()
+                && self.router.is_backlog_full(cell);
+            // The source holds the letter for such a target, and can page it out meanwhile.
+            let is_held = is_memory_short && !self.is_available(cell);
+            if is_dropped || is_held {
+                let letter = Letter { target: Some(cell.id), ..letter };
+                let is_done = is_dropped && letter.retry_policy == RetryPolicy::Once;
                 turn.letter_outcomes.push(LetterOutcome { letter, is_done, dropped: None });
-                continue;
             }
-            self.send_to_one(cell, routed, message, letter, turn);
-        }
+            !is_dropped && !is_held
+        });
+        self.send_to_each(routed, message, letter, turn);
         // Report refusals now, or the next letter could overtake this one.
         let from = n_outcomes.min(turn.letter_outcomes.len());
         let is_refusal = |it: &mut LetterOutcome| !it.is_done && it.letter.target.is_some();
@@ -332,33 +351,34 @@ impl DeadLetterRouter {
         refusals.into_iter().for_each(|outcome| self.complete_letter(outcome, turn));
     }
 
-    pub(super) fn send_to_one(
+    /// Publishes a letter with an outcome for each of its targets.
+    pub(super) fn send_to_each(
         &self,
-        cell: &Arc<QueueCell>,
-        targets: &Targets,
+        targets: Targets,
         message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        let letter = Letter { target: Some(cell.id), ..letter };
-        let blocks = targets.blocks(cell.id, message);
-        let confirm = self.state.letters().send(letter, blocks.len());
-        self.router.publish_each(cell, blocks, Some(confirm), letter.retry_policy.attempt(), turn);
+        let mut recipients = targets.recipients(None);
+        for (cell, confirm) in &mut recipients {
+            let letter = Letter { target: Some(cell.id), ..letter };
+            *confirm = Some(self.state.letters().send(letter, targets.n_publishes_to(cell.id)));
+        }
+        self.router.publish_to(recipients, targets, message, letter.retry_policy.attempt(), turn);
     }
 
-    /// Publishes a letter with one outcome for all its targets, of which there may be none. If its
-    /// copies do not fit the memory, it stays with its source.
+    /// Publishes a letter with one outcome for all its targets, of which there may be none.
     pub(super) fn send_to_all(
         &self,
-        targets: &Targets,
+        targets: Targets,
         message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        let Targets { ref cells, if_none, screening, .. } = *targets;
+        let Targets { if_none, screening, .. } = targets;
         // A duplicate of a pending message waits for the outcome of that message.
         let waits = screening.is_duplicate && screening.ticket.is_some();
-        if cells.is_empty() && !waits {
+        if targets.cells.is_empty() && !waits {
             self.router.tracked_confirm(screening, 0, None, turn);
             let is_done =
                 letter.retry_policy != RetryPolicy::UntilAccepted || screening.is_duplicate;
@@ -377,24 +397,11 @@ impl DeadLetterRouter {
                 dropped: is_done.then_some(cause),
             });
         }
-        if !self.router.fits_memory(targets, message) {
-            self.router.tracked_confirm(screening, 0, None, turn);
-            let outcome = LetterOutcome { letter, is_done: false, dropped: None };
-            return turn.letter_outcomes.push(outcome);
-        }
         let n = targets.n_publishes();
         let attempt = letter.retry_policy.attempt();
         let confirm = self.state.letters().send(letter, screening.n_answers(n));
         let confirm = self.router.tracked_confirm(screening, n, Some(confirm), turn);
-        for cell in cells {
-            self.router.publish_each(
-                cell,
-                targets.blocks(cell.id, message),
-                confirm,
-                attempt,
-                turn,
-            );
-        }
+        self.router.publish_to(targets.recipients(confirm), targets, message, attempt, turn);
     }
 
     /// Returns whether a letter's queue has outlived the epoch in which the letter was sent. A
@@ -453,7 +460,7 @@ impl DeadLetterRouter {
     }
 }
 
-/// Notes that a letter stays in its queue, and logs the first of a series.
+/// Notes that a letter stays in its queue because it has no target, and logs the first of a series.
 fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timestamp) {
     let mut queue = source.queue.lock();
     if !queue.log_mut().note_held_letter(cause, now) {
@@ -464,7 +471,6 @@ fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timest
     drop(queue);
     let why = match cause {
         DropCause::DeadLetterCycle => "their route is a cycle",
-        DropCause::DeadLetterRefused => "their copies for all queues do not fit the memory",
         _ => "they have no route",
     };
     warn!(

@@ -45,18 +45,10 @@ impl GroupLetterRouter<'_> {
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(&dead.vhost, &message, wanted, screening, now);
         if !is_resent && (targets.screening.ticket.is_some() || targets.cells.is_empty()) {
-            return self.letters.send_to_all(&targets, &message, letter, turn);
+            return self.letters.send_to_all(targets, &message, letter, turn);
         }
         self.answer(letter, GroupLetterAnswer::Routed(targets.cells.len()), turn);
-        let n_copies_max = LetterRoom(self.state).n_copies_max(&block);
-        for (n_earlier, cell) in targets.cells.iter().enumerate() {
-            if n_earlier < n_copies_max {
-                self.letters.send_to_one(cell, &targets, &message, letter, turn);
-            } else {
-                // The stream repeats the letter for the targets that have not taken it.
-                self.answer(letter, GroupLetterAnswer::Refused, turn);
-            }
-        }
+        self.letters.send_to_each(targets, &message, letter, turn);
     }
 
     pub(super) fn complete(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {

@@ -13,11 +13,8 @@ use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
-use super::{BROKER, InternalMessage, Router};
+use super::{BROKER, InternalMessage, RETRY_MS, Router};
 use crate::state::{AT_ONCE, LetterRoom, Replay, SteppedReplay, Timer, Turn};
-
-/// The time between two looks for room, in milliseconds.
-const RETRY_MS: u64 = 5;
 
 impl Router {
     /// Refuses a new binding whose replay a disk alarm does not allow, or for whose list the memory
@@ -28,7 +25,7 @@ impl Router {
             return Ok(());
         }
         let has_alarm = self.state.letter_throttle().is_on();
-        let list_bytes = self.state.replays().list_bytes();
+        let list_bytes = self.state.replays().list_bytes(&spec.vhost);
         let has_too_many = list_bytes > self.state.memory().limits().overdraft;
         if !has_alarm && !has_too_many {
             return Ok(());
@@ -42,8 +39,10 @@ impl Router {
         };
         let Some(Replay { queue, messages, .. }) = replay else { return Ok(()) };
         let BindingSpec { source, vhost, .. } = spec;
-        let bytes: u64 = messages.iter().map(|message| size_of_copy(message.record())).sum();
-        let text = if has_too_many && bytes > UNCOUNTED_BYTES_MAX as u64 {
+        let bytes = messages.iter().map(|message| size_of_copy(message.record())).sum();
+        let is_new_list = Arc::strong_count(&messages) == 1;
+        let is_long = size_of_val(messages.as_slice()) > UNCOUNTED_BYTES_MAX;
+        let text = if has_too_many && is_new_list && is_long {
             format!(
                 "unfinished replays of recent histories take {list_bytes} bytes; bind to exchange \
                  '{source}' in vhost '{vhost}' again when earlier binds have been answered"
@@ -125,8 +124,9 @@ impl Router {
         let message = InternalMessage::new(name, &keys, &block, BROKER);
         let screening = Screening::default();
         let targets = self.targets(&replay.binding.vhost, &message, |_| true, screening, now);
-        self.send_to(&targets, &message, turn);
-        targets.cells.iter().map(|cell| cell.id).collect()
+        let queues = targets.cells.iter().map(|cell| cell.id).collect();
+        self.send_to(targets, &message, turn);
+        queues
     }
 
     /// Runs one step of the waiting replays, oldest first. Calls must not overlap.
@@ -170,6 +170,7 @@ impl Router {
         let is_behind = |id: QueueId| self.origin.publishes().own_backlog(id) >= backlog_max;
         let (queues, _) = stepped.reached();
         !room.are_queues_full()
+            && self.state.fan_outs().is_empty()
             && !self.state.letter_throttle().is_disk_exhausted()
             && !queues.into_iter().any(is_behind)
     }
@@ -177,7 +178,8 @@ impl Router {
     /// A client's publish can overtake those that are still on their way to another node.
     fn is_confirmed(&self, stepped: &SteppedReplay) -> bool {
         let (queues, sent_at) = stepped.reached();
-        !queues.into_iter().any(|id| self.origin.publishes().has_unconfirmed_from(id, sent_at))
+        let is_open = |id| self.origin.publishes().has_unconfirmed_from(id, sent_at);
+        self.state.fan_outs().is_empty() && !queues.into_iter().any(is_open)
     }
 }
 

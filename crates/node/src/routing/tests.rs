@@ -7,6 +7,7 @@ mod service_bus;
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Value};
+use leveret_frontend::memory::MemoryLimits;
 
 use crate::node::Node;
 use crate::state::Turn;
@@ -88,6 +89,31 @@ fn full_target_of_at_least_once_dead_letters_delays_no_other() {
     ];
     broker.queue("source", &arguments);
     assert_isolated(broker, ("", "source"));
+}
+
+#[test]
+fn letters_of_many_queues_for_an_unavailable_target_stay_within_the_budget() {
+    const BUDGET_BYTES: usize = 1 << 20;
+    let mut world = World::new(3, 120);
+    world.body_bytes = 10_000;
+    world.commit_topology(0, exchange("x", "fanout", &[]));
+    let (near, far) = (world.declare(0, "near"), world.declare_as(2, "far", Table::default()));
+    world.commit_topology(0, bind("x", "near"));
+    world.commit_topology(0, bind("x", "far"));
+    let arguments = [("x-dead-letter-exchange", text("x")), ("x-message-ttl", Value::Long(1000))];
+    for n in 0..20 {
+        let source = world.declare_as(0, &format!("source-{n}"), table(&arguments));
+        Publisher::connect(&world, 0, source).publish(&mut world, 0..20);
+    }
+    let node = world.node(0).unwrap().clone();
+    node.set_memory_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+    world.crash(2, 0);
+    world.run_for(20_000);
+    assert!(node.memory().used() < BUDGET_BYTES, "{}", node.memory().used());
+    assert_eq!(n_ready(&node, near), 400);
+    world.start(2);
+    world.run_for(30_000);
+    assert_eq!([n_ready(&node, near), n_ready(world.node(2).unwrap(), far)], [400, 400]);
 }
 
 #[test]

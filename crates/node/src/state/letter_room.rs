@@ -16,12 +16,21 @@ const NARROW_MAX: usize = 2;
 const UNPARKED_LETTERS_MAX: usize = 250;
 const UNPARKED_COPIES_MAX: usize = 2048;
 
+/// The estimated queues per letter from which every letter is parked. The estimate for a route
+/// through further exchanges is at least this, and can be far too low.
+const UNPARKED_QUEUES_LIMIT: usize = 128;
+
 /// The divisor of the memory budget that gives the unstored bytes at which letters wait. Publishers
 /// wait earlier, so they cannot starve them.
 const UNSTORED_SHARE: usize = 2;
 
-/// The divisor of the memory budget that gives the most that one letter's copies take at once.
+/// The divisor of the memory budget that gives the most that one message's copies take at once.
 const COPIES_SHARE: usize = 2;
+
+/// The divisors of the free and of the whole budget that give a target's unconfirmed letters. The
+/// larger result applies.
+const FREE_BACKLOG_SHARE: usize = 4;
+const LEAST_BACKLOG_SHARE: usize = 256;
 
 /// The node's room for the copies of letters.
 #[derive(Clone, Copy)]
@@ -44,18 +53,25 @@ impl LetterRoom<'_> {
             || memory.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
     }
 
-    /// Returns to how many queues the parked letter in `block` may be copied at once.
-    pub(crate) fn n_copies_max(self, block: &Block) -> usize {
-        let bytes_max = self.0.memory().limits().total / COPIES_SHARE;
-        (bytes_max / block.byte_len()).max(NARROW_MAX)
+    /// Returns whether the copies of a message are made in steps.
+    pub(crate) fn needs_steps(self, block: &Block, n_copies: usize) -> bool {
+        let is_behind = || !self.0.fan_outs().is_empty() || self.0.journal().pressure().stops_all();
+        n_copies > NARROW_MAX && (self.exceeds_step(block, n_copies) || is_behind())
     }
 
-    /// Returns whether the memory can hold the copies of a message that cannot be sent in steps,
-    /// beside those that paging has yet to catch up with.
-    pub(crate) fn holds_at_once(self, block: &Block, n_copies: usize) -> bool {
-        let bytes = n_copies * block.byte_len() + self.0.journal().pressure().overshoot_bytes();
-        n_copies <= NARROW_MAX
-            || bytes <= self.0.memory().limits().copies_max(block.is_persistent(0))
+    /// Returns whether they are too large to be made at once even by an idle node.
+    pub(crate) fn exceeds_step(self, block: &Block, n_copies: usize) -> bool {
+        n_copies > NARROW_MAX
+            && n_copies * block.byte_len() > self.0.memory().limits().total / COPIES_SHARE
+    }
+
+    /// Returns how many unconfirmed bytes of letters one target may have, once half of the budget
+    /// is used. Each source has a window of its own, but any number of them may share a target.
+    pub(crate) fn backlog_bytes_max(self) -> Option<usize> {
+        let memory = self.0.memory();
+        let (used, total) = (memory.used(), memory.limits().total);
+        let free = total.saturating_sub(used);
+        (used > free).then_some((free / FREE_BACKLOG_SHARE).max(total / LEAST_BACKLOG_SHARE))
     }
 
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.
@@ -67,6 +83,7 @@ impl LetterRoom<'_> {
         {
             let limit = match fan_out(&topology, queue.vhost(), &target.exchange) {
                 0..=NARROW_MAX => None,
+                UNPARKED_QUEUES_LIMIT.. => Some(0),
                 _ if self.is_full() => Some(0),
                 n_queues => Some((UNPARKED_COPIES_MAX / n_queues).min(UNPARKED_LETTERS_MAX) as u8),
             };
@@ -74,18 +91,23 @@ impl LetterRoom<'_> {
         }
     }
 
-    /// Returns the step of a deleted queue as its number of rounds and the dead letters of each.
-    /// Letters that fan out go one by one, because only their copies show when the node is full.
-    pub(crate) fn step_of(self, queue: &QueueMeta) -> (usize, u64) {
+    /// Returns how many dead letters a deleted queue may send now.
+    pub(crate) fn step_of(self, queue: &QueueMeta) -> u64 {
+        if self.is_full() {
+            return 0;
+        }
         let topology = self.0.topology().read();
         let target = queue.settings.dead_letter.as_ref();
         let n_queues = target.map_or(0, |it| fan_out(&topology, &queue.vhost, &it.exchange));
-        let n_letters = UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1));
-        if n_queues <= NARROW_MAX { (1, n_letters as u64) } else { (n_letters, 1) }
+        UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1)) as u64
     }
 
     pub(crate) fn is_full(self) -> bool {
-        self.are_queues_full() || self.has_too_much_unstored()
+        !self.0.fan_outs().is_empty() || !self.has_room_for_copies()
+    }
+
+    pub(crate) fn has_room_for_copies(self) -> bool {
+        !self.are_queues_full() && !self.has_too_much_unstored()
     }
 
     /// Returns whether paging or the store's writer has to catch up.

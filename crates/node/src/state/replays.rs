@@ -94,10 +94,11 @@ impl ReplayLine {
         self.all().iter().map(|stepped| stepped.n_unsent() as u64).sum()
     }
 
-    /// Returns the memory of their lists, without the messages.
-    pub(crate) fn list_bytes(&self) -> usize {
+    /// Returns the memory of the lists of a vhost's replays, without the messages.
+    pub(crate) fn list_bytes(&self, vhost: &str) -> usize {
         let all = self.all();
-        let lists = all.iter().map(|stepped| &stepped.replay.messages);
+        let own = all.iter().filter(|stepped| *stepped.replay.binding.vhost == *vhost);
+        let lists = own.map(|stepped| &stepped.replay.messages);
         let distinct = BTreeSet::from_iter(lists.map(|list| (Arc::as_ptr(list), list.len())));
         distinct.iter().map(|(_, len)| len * size_of::<RetainedMessage>()).sum()
     }

@@ -46,6 +46,8 @@ pub(crate) enum Timer {
     Lookups,
     /// The next expiry of a lock whose consumer has ended.
     Locks,
+    /// The next copies of the messages that fan out in steps.
+    FanOuts,
     /// The next renewal of the queues whose declares wait.
     Declares,
     /// The next steps of the deleted queues that have dead letters left.

@@ -475,6 +475,9 @@ fn same_case_reproduces_the_run_byte_for_byte() {
 fn huge_messages_and_stalled_consumers_stay_within_the_memory() {
     for case in [
         "1798920002918",
+        "1798971897770:BlackHole,Bodies,Burst,ChangeQueue,ChangeTypes,Delete,DirectExchange,\
+         DropsHead,QuorumQueue,Reject,Restart,SmallBudget,TransientMessages,UnreplicatedQueue,\
+         Witness:40,45,46,47,50,98,108,111,112",
         "1798921000642:Bodies,DelayedExchange,ExclusiveQueue,Expiry,FanoutExchange,LargeMessages,\
          MirroredChangingQueue,MirroredTwoQueue,NonDurable,Paging,QuorumQueue,Redeclare,\
          SmallBudget,SmallLimits,Stomp:0,1,2,5,7,8,10,17,20,31,38,40,41",

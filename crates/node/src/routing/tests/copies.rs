@@ -95,24 +95,39 @@ fn traced_body_counts_in_the_budget_until_its_trace_is_gone() {
 }
 
 #[test]
-fn bind_is_refused_while_the_lists_of_replays_fill_their_share() {
-    let (mut broker, _) = with_long_history();
-    broker.node.set_memory_limits(MemoryLimits::new(1 << 30, 100));
-    broker.queue("second", &[]);
-    let bind_second = |broker: &Standalone| {
-        broker.node.propose(bind("x", "second"), broker.now, Box::new(|_| {}))
+fn bind_that_needs_another_long_list_is_refused_while_replays_fill_their_share() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange(
+        "x",
+        "x-recent-history",
+        &[("x-recent-history-length", Value::Int(3000))],
+    ));
+    let mut client = broker.connect();
+    let mut publish = |broker: &Standalone, n: usize| {
+        (0..n).for_each(|_| _ = client.publish("x", "", &[]));
+        client.flush(broker.now);
+        broker.sync();
+    };
+    publish(&broker, 3000);
+    broker.node.set_memory_limits(MemoryLimits::new(1 << 30, 10_000));
+    let bind_to = |broker: &Standalone, name: &str| {
+        broker.queue(name, &[]);
+        broker.node.propose(bind("x", name), broker.now, Box::new(|_| {}))
     };
     set_room(&broker, -1);
-    begin_bind(&broker);
-    let error = bind_second(&broker).unwrap().unwrap_err();
+    assert!(bind_to(&broker, "first").is_none());
+    assert!(bind_to(&broker, "same list").is_none());
+    set_room(&broker, 1 << 20);
+    publish(&broker, 1);
+    let error = bind_to(&broker, "new list").unwrap().unwrap_err();
     assert!(error.to_string().contains("when earlier binds have been answered"), "{error}");
 
     set_room(&broker, i64::MAX);
     broker.pass(1000);
-    assert!(bind_second(&broker).is_none());
+    assert!(bind_to(&broker, "new list").is_none_or(|outcome| outcome.is_ok()));
 }
 
-/// With [`large_headers`], the copies for this many queues exceed [`SMALL`].
+/// With [`large_headers`], the copies for this many queues need steps under [`SMALL`].
 const N_WIDE: usize = 200;
 const SMALL: MemoryLimits = MemoryLimits::new(4 << 20, 1 << 20);
 
@@ -152,54 +167,91 @@ fn publish_large(broker: &Standalone, to: (&str, &str), n: usize) {
     }
 }
 
+/// Leaves the queues room for 17 large copies.
+fn limit_room(broker: &Standalone) {
+    set_room(broker, 1_000_000);
+}
+
+/// Checks that the copies stop at the end of the room, and that each target gets `n` later.
+fn assert_steps(mut broker: Standalone, targets: &[QueueId], n: u64) {
+    broker.sync();
+    broker.pass(100);
+    assert!((1..=17).contains(&n_copies(&broker, targets)), "{}", n_copies(&broker, targets));
+    set_room(&broker, i64::MAX);
+    broker.pass(100);
+    assert!(targets.iter().all(|queue| n_ready(&broker.node, *queue) == n));
+    broker.pass(5000);
+    assert_eq!(n_copies(&broker, targets) as u64, n * targets.len() as u64);
+    assert_eq!(broker.node.resources().n_volatile_letters(), 0);
+}
+
 #[test]
-fn trace_whose_copies_do_not_fit_is_counted_as_refused() {
+fn large_trace_goes_in_steps_and_the_next_one_is_counted_as_refused() {
     let broker = Standalone::new();
     let targets = fan_out(&broker, "amq.rabbitmq.trace", N_WIDE);
     broker.apply(Command::SetTracing { vhost: "/".into(), on: true });
-    publish_large(&broker, ("", "none"), 1);
-    assert_eq!((n_copies(&broker, &targets), n_dropped(&broker, DropCause::Refused)), (0, N_WIDE));
-    broker.connect().publish("", "none", &[]).flush(broker.now);
-    broker.sync();
-    assert_eq!(n_copies(&broker, &targets), N_WIDE);
+    publish_large(&broker, ("", "none"), 2);
+    assert_eq!(n_dropped(&broker, DropCause::Refused), N_WIDE);
+    limit_room(&broker);
+    assert_steps(broker, &targets, 1);
 }
 
 #[test]
-fn replayed_message_whose_copies_do_not_fit_is_counted_as_refused() {
-    let mut broker = Standalone::new();
+fn large_replayed_messages_go_in_steps() {
+    let broker = Standalone::new();
     broker.apply(exchange("x", "x-recent-history", &[]));
     broker.apply(exchange("wide", "fanout", &[]));
     let targets = fan_out(&broker, "wide", N_WIDE);
-    publish_large(&broker, ("x", ""), 1);
+    publish_large(&broker, ("x", ""), 2);
+    limit_room(&broker);
     let Command::Bind(mut spec) = bind("x", "") else { unreachable!() };
     spec.destination = Destination::Exchange("wide".into());
-    broker.node.propose(Command::Bind(spec), broker.now, Box::new(|_| {}));
-    broker.pass(1000);
-    assert_eq!((n_copies(&broker, &targets), n_dropped(&broker, DropCause::Refused)), (0, N_WIDE));
+    assert!(broker.node.propose(Command::Bind(spec), broker.now, Box::new(|_| {})).is_none());
+    assert_steps(broker, &targets, 2);
 }
 
-#[test]
-fn deduplicated_letter_stays_in_its_queue_until_its_copies_fit() {
-    let mut broker = Standalone::new();
-    broker.apply(exchange("x", "x-message-deduplication", &[("x-cache-size", Value::Int(9))]));
-    let targets = fan_out(&broker, "x", N_WIDE);
+/// Rejects `n` large messages of a queue `source`, whose dead-letter exchange is `x`.
+fn reject_large(broker: &Standalone, n: usize, room: i64) {
     let source = broker.queue("source", &[("x-dead-letter-exchange", text("x"))]);
-    publish_large(&broker, ("", "source"), 1);
-    assert_eq!(settle_all(&broker, source, Settlement::Reject), [1]);
+    publish_large(broker, ("", "source"), n);
+    set_room(broker, room);
+    assert_eq!(settle_all(broker, source, Settlement::Reject).len(), n);
     broker.sync();
-    broker.pass(3000);
-    assert_eq!(n_copies(&broker, &targets), 0);
-    let cell = broker.node.state().queues().get(source).unwrap();
-    let troubles = cell.queue.lock().troubles(broker.now);
-    assert_eq!(troubles.held_letters, Some(DropCause::DeadLetterRefused));
-
-    broker.node.set_memory_limits(MemoryLimits::NONE);
-    broker.pass(3000);
-    assert_eq!(n_copies(&broker, &targets), N_WIDE);
 }
 
 #[test]
-fn large_letter_of_a_group_reaches_its_queues_in_steps() {
+fn large_dead_letters_go_in_steps() {
+    for (kind, n_passed) in [("fanout", 3), ("x-message-deduplication", 1)] {
+        let broker = Standalone::new();
+        broker.apply(exchange("x", kind, &[("x-cache-size", Value::Int(9))]));
+        let targets = fan_out(&broker, "x", N_WIDE);
+        reject_large(&broker, 3, 1_000_000);
+        assert_steps(broker, &targets, n_passed);
+    }
+}
+
+#[test]
+fn small_dead_letters_that_pass_another_exchange_wait_for_room() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "fanout", &[("alternate-exchange", text("wide"))]));
+    broker.apply(exchange("wide", "fanout", &[]));
+    let targets = fan_out(&broker, "wide", N_WIDE);
+    let source = broker.queue("source", &[("x-dead-letter-exchange", text("x"))]);
+    let mut client = broker.connect();
+    (0..10).for_each(|n| _ = client.publish("", "source", &[("n", Value::Long(n))]));
+    client.flush(broker.now);
+    broker.sync();
+    set_room(&broker, 1);
+    assert_eq!(settle_all(&broker, source, Settlement::Reject).len(), 10);
+    broker.sync();
+    assert_eq!(n_copies(&broker, &targets), N_WIDE);
+    set_room(&broker, i64::MAX);
+    broker.pass(1000);
+    assert_eq!(take_numbers(&broker, targets[0]), Vec::from_iter(0..10));
+}
+
+#[test]
+fn large_letter_of_a_group_goes_in_steps() {
     let mut broker = Standalone::new();
     broker.apply(exchange("x", "fanout", &[]));
     let targets = fan_out(&broker, "x", N_WIDE);
@@ -219,44 +271,22 @@ fn large_letter_of_a_group_reaches_its_queues_in_steps() {
         broker.pass(10);
     }
     assert_eq!(member.n_received, 1);
+    limit_room(&broker);
     member.method(1, (60, 90), &[&1_u64.to_be_bytes()[..], &[0]].concat());
     member.flush(broker.now);
-    broker.sync();
-    assert!((1..N_WIDE / 2).contains(&n_copies(&broker, &targets)));
-    broker.pass(120_000);
-    assert!(targets.iter().all(|queue| n_ready(&broker.node, *queue) == 1));
-}
-
-/// Deletes a queue with `n` large dead letters that wait for room, and returns their targets.
-fn delete_with_letters(broker: &Standalone, n: usize, n_targets: usize) -> Vec<QueueId> {
-    broker.apply(exchange("x", "fanout", &[]));
-    let targets = fan_out(broker, "x", n_targets);
-    let source = broker.queue("source", &[("x-dead-letter-exchange", text("x"))]);
-    publish_large(broker, ("", "source"), n);
-    set_room(broker, -1);
-    assert_eq!(settle_all(broker, source, Settlement::Reject).len(), n);
-    broker.sync();
-    broker.apply(Command::DeleteQueue { vhost: "/".into(), name: "source".into(), id: None });
-    targets
+    assert_steps(broker, &targets, 1);
 }
 
 #[test]
-fn deleted_queue_sends_large_letters_as_the_node_has_room() {
-    let mut broker = Standalone::new();
-    let targets = delete_with_letters(&broker, 10, 20);
-    set_room(&broker, 1);
-    broker.pass(100);
-    assert_eq!(n_copies(&broker, &targets), 20);
-    set_room(&broker, i64::MAX);
-    broker.pass(1000);
-    assert_eq!(n_copies(&broker, &targets), 10 * 20);
-}
-
-#[test]
-fn deleted_queue_that_gives_up_sends_only_the_letters_that_fit() {
-    let mut broker = Standalone::new();
-    let targets = delete_with_letters(&broker, 10, 20);
-    broker.pass(61_000);
-    let n_sent = n_copies(&broker, &targets) / 20;
-    assert_eq!((n_sent, n_dropped(&broker, DropCause::QueueDeleted)), (6, 4));
+fn large_letters_of_a_deleted_queue_go_in_steps_even_after_it_has_given_up() {
+    for stall_ms in [0, 61_000] {
+        let mut broker = Standalone::new();
+        broker.apply(exchange("x", "fanout", &[]));
+        let targets = fan_out(&broker, "x", N_WIDE);
+        reject_large(&broker, 3, -1);
+        broker.apply(Command::DeleteQueue { vhost: "/".into(), name: "source".into(), id: None });
+        broker.pass(stall_ms);
+        limit_room(&broker);
+        assert_steps(broker, &targets, 3);
+    }
 }

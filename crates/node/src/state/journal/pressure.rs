@@ -48,11 +48,6 @@ impl Pressure {
         self.room.load(Ordering::Relaxed) < -OVERSHOOT_BYTES_MAX
     }
 
-    /// Returns the bytes by which publishes have exceeded the room.
-    pub(crate) fn overshoot_bytes(&self) -> usize {
-        self.room.load(Ordering::Relaxed).min(0).unsigned_abs() as usize
-    }
-
     #[inline]
     pub(crate) fn note_published(&self, bytes: usize) {
         self.room.fetch_sub(bytes as i64, Ordering::Relaxed);

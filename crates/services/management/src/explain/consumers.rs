@@ -29,10 +29,6 @@ pub(super) fn limits(settings: &QueueSettings, leader: &LeaderFacts, findings: &
                  them.",
                 "Route them to a queue outside that cycle.",
             ),
-            Some(DropCause::DeadLetterRefused) => (
-                " The copies of one for all its queues do not fit the memory.",
-                "Give the node more memory, or bind fewer queues to the exchange.",
-            ),
             Some(_) => (
                 " They have no route.",
                 "Declare their target and bind it, or correct the exchange and the routing key.",

@@ -331,7 +331,6 @@ fn held_dead_letters_name_their_cause() {
         (None, "have not confirmed 2 dead letters"),
         (Some(DropCause::DeadLetterCycle), "Their route is a cycle"),
         (Some(DropCause::DeadLetterUnroutable), "They have no route"),
-        (Some(DropCause::DeadLetterRefused), "do not fit the memory"),
     ] {
         leader(&mut facts).troubles.held_letters = cause;
         assert_finds(&facts, &[(Cause::DeadLettersWaiting, text)]);
