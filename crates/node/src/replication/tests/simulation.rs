@@ -443,6 +443,11 @@ fn message_that_a_crash_took_with_its_queue_is_not_missed_in_the_next() {
 }
 
 #[test]
+fn late_dead_letters_are_not_taken_for_copies_to_a_small_disk() {
+    assert_eq!(simulate(&Case::of(1_798_973_033_518), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();

@@ -34,6 +34,7 @@ impl Run {
         let name = self.name_of(old);
         self.remove(old);
         self.wait_for_responses();
+        self.await_dead_letters();
         self.scene.disturb();
         let size = *SMALL_BYTES.choose(&mut self.scene.world.random).unwrap();
         trace!(self.scene, "machine {old} is replaced by one with {size} bytes");
@@ -44,6 +45,19 @@ impl Run {
         self.check_shortages_are_reported(new);
         self.enlarge_disks();
         self.await_waits();
+    }
+
+    /// Lets the dead letters arrive that can, because they would fill the disk like publishes.
+    fn await_dead_letters(&mut self) {
+        for _ in 0..WATCHED_MS / 100 {
+            let world = &self.scene.world;
+            let nodes = (0..world.len()).filter_map(|at| world.node(at));
+            let mut cells = nodes.flat_map(|node| node.state().queues().all());
+            if cells.all(|cell| cell.queue.lock().counts().dead == 0) {
+                return;
+            }
+            self.pass(100);
+        }
     }
 
     fn enlarge_disks(&mut self) {
