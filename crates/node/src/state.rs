@@ -324,7 +324,7 @@ impl NodeState {
         &self.exchanges
     }
 
-    /// Returns the binds that wait for the replay of a recent history.
+    /// Returns the replays of recent histories that run in steps.
     pub(crate) fn replays(&self) -> &ReplayLine {
         &self.replays
     }

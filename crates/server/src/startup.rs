@@ -230,7 +230,10 @@ async fn send_volatile_messages(node: &Node) {
     }
     let count = wait_while_falling(|| node.resources().n_volatile_letters()).await;
     if count > 0 {
-        tracing::warn!(count, "dropping the dead letters of non-durable or deleted queues");
+        tracing::warn!(
+            count,
+            "unsent dead letters remain; those of non-durable or deleted queues are dropped"
+        );
     }
 }
 

@@ -96,14 +96,15 @@ impl<'a> Resources<'a> {
         self.state.huge_turns().review(self.state.memory(), self.state.peers(), now);
     }
 
-    /// Returns the number of dead letters that wait in queues which a restart does not restore.
+    /// Returns the number of dead letters in queues which a restart does not restore, and of the
+    /// copies that wait for a step.
     #[must_use]
     pub fn n_volatile_letters(self) -> u64 {
         let (queues, deleted) = self.state.queues().all_and_deleted();
         let transient = queues.iter().filter(|cell| !cell.is_stored() || cell.id.is_transient());
         let parked = transient.chain(deleted.closing.values());
         let n_parked: u64 = parked.map(|cell| cell.queue.lock().counts().dead).sum();
-        n_parked + self.state.fan_outs().len() as u64
+        n_parked + self.state.fan_outs().n_recipients() as u64
     }
 
     /// Returns a count that grows while large commits or batches make progress.

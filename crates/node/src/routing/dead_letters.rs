@@ -26,9 +26,7 @@ use super::group_letters::GroupLetterRouter;
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
-use crate::state::{
-    Letter, LetterOutcome, LetterRoom, NodeState, QueueCell, RetryPolicy, Service, Turn,
-};
+use crate::state::{Letter, LetterOutcome, LetterRoom, NodeState, QueueCell, RetryPolicy, Turn};
 
 /// The pause of a queue whose letters find no [`LetterRoom`], in milliseconds.
 const ROOM_PAUSE_MS: u64 = 20;
@@ -201,8 +199,7 @@ impl DeadLetterRouter {
         }
         let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
         let body_bytes = message.block.record(0).body().len();
-        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange, body_bytes)
-            && !self.awaits_target(vhost, message, &wanted, now);
+        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange, body_bytes);
         let mut queue = source.queue.lock();
         if !has_room || queue.log().has_postponed_letter() {
             drop(queue);
@@ -247,6 +244,9 @@ impl DeadLetterRouter {
         }
         if is_per_target {
             self.send_to_admitted(&source, targets, message, letter, turn);
+        } else if targets.cells.iter().any(|cell| self.is_held_for(cell)) {
+            self.router.tracked_confirm(targets.screening, 0, None, turn);
+            turn.letter_outcomes.push(LetterOutcome { letter, is_done: false, dropped: None });
         } else {
             self.send_to_all(targets, message, letter, turn);
         }
@@ -254,30 +254,9 @@ impl DeadLetterRouter {
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
     }
 
-    /// Returns whether a letter must wait until a target has confirmed earlier ones. It does not
-    /// wait for an unavailable target that [`Self::send_to_admitted`] can leave out.
-    fn awaits_target(
-        &self,
-        vhost: &str,
-        message: &InternalMessage<'_>,
-        wanted: impl Fn(&QueueMeta) -> bool,
-        now: Timestamp,
-    ) -> bool {
-        let bytes_max = LetterRoom(&self.state).backlog_bytes_max();
-        let Some(bytes_max) = bytes_max.filter(|_| self.state.peers().membership().is_some())
-        else {
-            return false;
-        };
-        let preview = Screening { is_preview: true, ..Screening::default() };
-        let targets = self.router.targets(vhost, message, wanted, preview, now);
-        targets.cells.iter().any(|cell| {
-            self.origin.publishes().own_backlog(cell.id) > bytes_max
-                && (targets.screening.is_deferred || self.is_available(cell))
-        })
-    }
-
-    fn is_available(&self, cell: &QueueCell) -> bool {
-        self.state.peers().service(cell.id) == Service::Full
+    fn is_held_for(&self, target: &QueueCell) -> bool {
+        let backlog = || self.origin.publishes().own_backlog(target.id);
+        LetterRoom(&self.state).holds_back(target.id, backlog)
     }
 
     /// Publishes a parked letter of a deleted queue to the targets that lack it. It needs an id,
@@ -330,12 +309,10 @@ impl DeadLetterRouter {
         // The admitted queues are in the order of `cells`.
         let mut admitted = admitted.into_iter().peekable();
         routed.cells.retain(|cell| admitted.next_if_eq(&cell.id).is_some());
-        let is_memory_short = LetterRoom(&self.state).backlog_bytes_max().is_some();
         routed.cells.retain(|cell| {
             let is_dropped = Regression::FullTargetDropsLetters.is_planted()
                 && self.router.is_backlog_full(cell);
-            // The source holds the letter for such a target, and can page it out meanwhile.
-            let is_held = is_memory_short && !self.is_available(cell);
+            let is_held = self.is_held_for(cell);
             if is_dropped || is_held {
                 let letter = Letter { target: Some(cell.id), ..letter };
                 let is_done = is_dropped && letter.retry_policy == RetryPolicy::Once;

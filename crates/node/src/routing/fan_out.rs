@@ -22,8 +22,10 @@ impl Router {
     ) {
         let InternalMessage { block, id, .. } = *message;
         let n_copies = recipients.iter().map(|(cell, _)| targets.n_publishes_to(cell.id)).sum();
-        if targets.may_wait && LetterRoom(&self.state).needs_steps(block, n_copies) {
-            let line = self.state.fan_outs();
+        let line = self.state.fan_outs();
+        let must_wait = LetterRoom(&self.state).needs_steps(block, n_copies)
+            || recipients.iter().any(|(cell, _)| line.has_copy_for(cell.id));
+        if must_wait && targets.may_wait {
             let recipients = recipients.into_iter().collect();
             line.push(FanOut {
                 block: block.clone(),
@@ -48,17 +50,19 @@ impl Router {
         while self.may_copy_more(bytes)
             && let Some(mut fan_out) = line.take()
         {
+            let mut n_served = 0;
             while self.may_copy_more(bytes)
-                && let Some((cell, confirm)) = fan_out.recipients.pop_front()
+                && let Some((cell, confirm)) = fan_out.recipients.get(n_served)
             {
+                n_served += 1;
                 let rule_copies = fan_out.copies.remove(&cell.id);
                 let blocks = copies_of(&fan_out.block, fan_out.id, rule_copies.as_ref());
                 bytes += blocks.len() * fan_out.block.byte_len();
-                self.publish_each(&cell, blocks, confirm, fan_out.attempt, turn);
+                self.publish_each(cell, blocks, *confirm, fan_out.attempt, turn);
             }
             // A source must learn of a refusal before its next letter may leave.
             self.state.finish(turn);
-            line.put_back(fan_out);
+            line.put_back(fan_out, n_served);
         }
         if !line.is_empty() {
             let next = if bytes > 0 { turn.now } else { turn.now.plus(RETRY_MS) };

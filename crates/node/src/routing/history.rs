@@ -88,6 +88,8 @@ impl Router {
         let journal = self.state.journal();
         let n_queues = match &replay.binding.destination {
             Destination::Queue(_) => 1,
+            // Its copies may have to wait behind those for the same queues.
+            Destination::Exchange(_) if !self.state.fan_outs().is_empty() => return false,
             Destination::Exchange(name) => {
                 topology.vhost(&replay.binding.vhost).map_or(0, |vhost| vhost.fan_out(name))
             }
@@ -167,19 +169,24 @@ impl Router {
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
         let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };
-        let is_behind = |id: QueueId| self.origin.publishes().own_backlog(id) >= backlog_max;
+        let is_behind = |id: QueueId| {
+            self.state.fan_outs().has_copy_for(id)
+                || self.origin.publishes().own_backlog(id) >= backlog_max
+        };
         let (queues, _) = stepped.reached();
         !room.are_queues_full()
-            && self.state.fan_outs().is_empty()
             && !self.state.letter_throttle().is_disk_exhausted()
             && !queues.into_iter().any(is_behind)
     }
 
-    /// A client's publish can overtake those that are still on their way to another node.
+    /// A client's publish can overtake those that are still on their way to their queues.
     fn is_confirmed(&self, stepped: &SteppedReplay) -> bool {
         let (queues, sent_at) = stepped.reached();
-        let is_open = |id| self.origin.publishes().has_unconfirmed_from(id, sent_at);
-        self.state.fan_outs().is_empty() && !queues.into_iter().any(is_open)
+        let is_open = |id: QueueId| {
+            self.state.fan_outs().has_copy_for(id)
+                || self.origin.publishes().has_unconfirmed_from(id, sent_at)
+        };
+        !queues.into_iter().any(is_open)
     }
 }
 

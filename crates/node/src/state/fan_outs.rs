@@ -13,6 +13,7 @@ use leveret_engine::record::send_id::SendId;
 use leveret_engine::{Block, ConfirmRun, QueueId};
 use parking_lot::Mutex;
 
+use super::ids::IdMap;
 use super::queues::QueueCell;
 use super::timers::Armed;
 
@@ -34,38 +35,62 @@ pub(crate) struct FanOut {
 /// The fan-outs that have not ended.
 #[derive(Default)]
 pub(crate) struct FanOutLine {
-    /// Oldest first. No other lock is taken under this one.
-    waiting: Mutex<VecDeque<FanOut>>,
-    /// Also counts those that a step has taken.
-    n_open: AtomicUsize,
+    /// No other lock is taken under this one.
+    inner: Mutex<Inner>,
+    /// The recipients of all of them, also of one that a step has taken.
+    n_recipients: AtomicUsize,
     pub(crate) armed: Armed,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Oldest first.
+    waiting: VecDeque<FanOut>,
+    /// How often each queue is among the recipients.
+    by_queue: IdMap<QueueId, usize>,
 }
 
 impl FanOutLine {
     pub(crate) fn push(&self, fan_out: FanOut) {
-        self.n_open.fetch_add(1, Ordering::AcqRel);
-        self.waiting.lock().push_back(fan_out);
+        let mut inner = self.inner.lock();
+        for (cell, _) in &fan_out.recipients {
+            *inner.by_queue.entry(cell.id).or_default() += 1;
+        }
+        self.n_recipients.fetch_add(fan_out.recipients.len(), Ordering::AcqRel);
+        inner.waiting.push_back(fan_out);
     }
 
     /// Takes the oldest one, which the caller must pass to [`Self::put_back`].
     pub(crate) fn take(&self) -> Option<FanOut> {
-        self.waiting.lock().pop_front()
+        self.inner.lock().waiting.pop_front()
     }
 
-    /// Ends a fan-out, or makes it the oldest again if it has recipients left.
-    pub(crate) fn put_back(&self, fan_out: FanOut) {
-        if fan_out.recipients.is_empty() {
-            self.n_open.fetch_sub(1, Ordering::AcqRel);
-        } else {
-            self.waiting.lock().push_front(fan_out);
+    /// Removes the first `n_served` recipients of a fan-out. With any left, it is the oldest again.
+    pub(crate) fn put_back(&self, mut fan_out: FanOut, n_served: usize) {
+        let mut inner = self.inner.lock();
+        for (cell, _) in fan_out.recipients.drain(..n_served) {
+            let Some(n) = inner.by_queue.get_mut(&cell.id) else { unreachable!("it is counted") };
+            *n -= 1;
+            if *n == 0 {
+                inner.by_queue.remove(&cell.id);
+            }
+        }
+        self.n_recipients.fetch_sub(n_served, Ordering::AcqRel);
+        if !fan_out.recipients.is_empty() {
+            inner.waiting.push_front(fan_out);
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.n_open.load(Ordering::Acquire)
+    /// Returns whether a copy for this queue waits, which a later message must not overtake.
+    pub(crate) fn has_copy_for(&self, queue: QueueId) -> bool {
+        !self.is_empty() && self.inner.lock().by_queue.contains_key(&queue)
+    }
+
+    pub(crate) fn n_recipients(&self) -> usize {
+        self.n_recipients.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.n_recipients() == 0
     }
 }

@@ -3,10 +3,10 @@
 //! A queue's own limits count each letter once. Its copies count like a publisher's, and while the
 //! node has no room for them, further letters stay parked in their queue.
 
-use leveret_engine::{Block, Queue, QueueMeta, Topology};
+use leveret_engine::{Block, Queue, QueueId, QueueMeta, Topology};
 use leveret_frontend::memory::MemoryUse;
 
-use super::NodeState;
+use super::{NodeState, Service};
 
 /// The most queues per letter for which the limits of its source suffice.
 const NARROW_MAX: usize = 2;
@@ -16,8 +16,8 @@ const NARROW_MAX: usize = 2;
 const UNPARKED_LETTERS_MAX: usize = 250;
 const UNPARKED_COPIES_MAX: usize = 2048;
 
-/// The estimated queues per letter from which every letter is parked. The estimate for a route
-/// through further exchanges is at least this, and can be far too low.
+/// The estimated queues per letter from which every letter is parked. `Vhost::fan_out` assumes as
+/// many behind a further exchange, which can be far too few.
 const UNPARKED_QUEUES_LIMIT: usize = 128;
 
 /// The divisor of the memory budget that gives the unstored bytes at which letters wait. Publishers
@@ -55,8 +55,8 @@ impl LetterRoom<'_> {
 
     /// Returns whether the copies of a message are made in steps.
     pub(crate) fn needs_steps(self, block: &Block, n_copies: usize) -> bool {
-        let is_behind = || !self.0.fan_outs().is_empty() || self.0.journal().pressure().stops_all();
-        n_copies > NARROW_MAX && (self.exceeds_step(block, n_copies) || is_behind())
+        self.exceeds_step(block, n_copies)
+            || n_copies > NARROW_MAX && self.0.journal().pressure().stops_all()
     }
 
     /// Returns whether they are too large to be made at once even by an idle node.
@@ -65,13 +65,14 @@ impl LetterRoom<'_> {
             && n_copies * block.byte_len() > self.0.memory().limits().total / COPIES_SHARE
     }
 
-    /// Returns how many unconfirmed bytes of letters one target may have, once half of the budget
-    /// is used. Each source has a window of its own, but any number of them may share a target.
-    pub(crate) fn backlog_bytes_max(self) -> Option<usize> {
+    /// Returns whether a letter must stay with its source, which can page it out, instead of
+    /// joining the `backlog` for a target. Each source has a window, but many may share a target.
+    pub(crate) fn holds_back(self, target: QueueId, backlog: impl FnOnce() -> usize) -> bool {
         let memory = self.0.memory();
         let (used, total) = (memory.used(), memory.limits().total);
         let free = total.saturating_sub(used);
-        (used > free).then_some((free / FREE_BACKLOG_SHARE).max(total / LEAST_BACKLOG_SHARE))
+        let backlog_max = (free / FREE_BACKLOG_SHARE).max(total / LEAST_BACKLOG_SHARE);
+        used > free && (self.0.peers().service(target) != Service::Full || backlog() > backlog_max)
     }
 
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.
@@ -93,12 +94,12 @@ impl LetterRoom<'_> {
 
     /// Returns how many dead letters a deleted queue may send now.
     pub(crate) fn step_of(self, queue: &QueueMeta) -> u64 {
-        if self.is_full() {
-            return 0;
-        }
         let topology = self.0.topology().read();
         let target = queue.settings.dead_letter.as_ref();
         let n_queues = target.map_or(0, |it| fan_out(&topology, &queue.vhost, &it.exchange));
+        if !self.has_room_for_copies() || n_queues > NARROW_MAX && self.is_full() {
+            return 0;
+        }
         UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1)) as u64
     }
 

@@ -290,3 +290,24 @@ fn large_letters_of_a_deleted_queue_go_in_steps_even_after_it_has_given_up() {
         assert_steps(broker, &targets, 3);
     }
 }
+
+#[test]
+fn letter_for_one_queue_does_not_overtake_a_copy_in_the_line() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "fanout", &[]));
+    let targets = fan_out(&broker, "x", N_WIDE);
+    reject_large(&broker, 1, 1_000_000);
+    let last = format!("target-{}", N_WIDE - 1);
+    let route = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text(&last))];
+    let kind = [("x-queue-type", text("quorum")), ("x-overflow", text("reject-publish"))];
+    let strategy = [("x-dead-letter-strategy", text("at-least-once"))];
+    let narrow = broker.queue("narrow", &[&route[..], &kind, &strategy].concat());
+    broker.connect().publish("", "narrow", &[("n", Value::Long(2))]).flush(broker.now);
+    broker.sync();
+    assert_eq!(settle_all(&broker, narrow, Settlement::Reject), [2]);
+    broker.sync();
+    assert_eq!(broker.node.resources().n_volatile_letters(), N_WIDE as u64 + 1);
+    set_room(&broker, i64::MAX);
+    broker.pass(100);
+    assert_eq!(take_numbers(&broker, targets[N_WIDE - 1]), [1, 2]);
+}
