@@ -22,14 +22,12 @@ use leveret_engine::record::send_id::SendId;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
-    Block, ConfirmRun, Exchange, PublishBatch, QueueId, QueueMeta, Routable, RouteDecision, Routed,
-    Timestamp,
+    Block, ConfirmRun, Exchange, QueueId, QueueMeta, Routable, RouteDecision, Routed, Timestamp,
 };
-use leveret_frontend::memory::untracked_bytes;
 use leveret_frontend::{Screening, Tap, TapEvent};
 use smallvec::SmallVec;
 
-use self::fan_out::Recipients;
+use self::fan_out::{Copier, Recipients};
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
@@ -52,6 +50,7 @@ pub(crate) struct Router {
     stats: Arc<Stats>,
     dedup: Arc<Deduplicator>,
     origin: Arc<OriginProxy>,
+    copier: Copier,
 }
 
 /// The queues that an [`InternalMessage`] is routed to.
@@ -127,7 +126,12 @@ impl Router {
             stats: Arc::clone(stats),
             dedup: Arc::clone(dedup),
             origin: Arc::clone(origin),
+            copier: Copier::new(state, origin),
         })
+    }
+
+    pub(crate) fn copier(&self) -> &Copier {
+        &self.copier
     }
 
     /// Returns the confirm to publish with: `confirm`, or the deduplicator's if it tracks the
@@ -194,24 +198,7 @@ impl Router {
 
     fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
         let confirm = self.tracked_confirm(targets.screening, targets.n_publishes(), None, turn);
-        self.publish_to(targets.recipients(confirm), targets, message, Attempt::Final, turn);
-    }
-
-    /// Publishes blocks of one record to a queue, which answers `confirm` for each.
-    fn publish_each(
-        &self,
-        cell: &Arc<QueueCell>,
-        blocks: impl Iterator<Item = Block>,
-        confirm: Option<ConfirmRun>,
-        attempt: Attempt,
-        turn: &mut Turn<'_>,
-    ) {
-        for block in blocks {
-            self.state.journal().pressure().note_published(untracked_bytes(&block));
-            let confirms = SmallVec::from_iter(confirm);
-            let incoming = PublishBatch { block, confirms };
-            self.origin.publish(cell, None, incoming, attempt, turn);
-        }
+        self.copier.publish_to(targets.recipients(confirm), targets, message, Attempt::Final, turn);
     }
 
     fn targets(

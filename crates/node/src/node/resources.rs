@@ -87,7 +87,7 @@ impl<'a> Resources<'a> {
 
     /// Runs a step of those replays, for a caller that does not run the node's timers yet.
     pub fn continue_replays(self, now: Timestamp) {
-        self.router.continue_fan_outs(&mut Turn::new(now));
+        self.router.copier().continue_fan_outs(&mut Turn::new(now));
         self.router.continue_replays(&mut Turn::new(now));
     }
 

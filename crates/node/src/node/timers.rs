@@ -12,7 +12,7 @@ pub(super) fn fire(node: &Node, timer: Timer, turn: &mut Turn<'_>) {
         Timer::Declares => node.clients.waiting_declares().tick(turn),
         Timer::Dedup => node.dedup.sharing().tick(now),
         Timer::DropLog => node.stats.drops().tick(now),
-        Timer::FanOuts => node.router.continue_fan_outs(turn),
+        Timer::FanOuts => node.router.copier().continue_fan_outs(turn),
         Timer::Letters => node.letters.grants().run_round(turn),
         Timer::Lease => node.replicas.tick_lease(now),
         Timer::Locks => node.origin.locks().tick(turn),

@@ -341,7 +341,13 @@ impl DeadLetterRouter {
             let letter = Letter { target: Some(cell.id), ..letter };
             *confirm = Some(self.state.letters().send(letter, targets.n_publishes_to(cell.id)));
         }
-        self.router.publish_to(recipients, targets, message, letter.retry_policy.attempt(), turn);
+        self.router.copier.publish_to(
+            recipients,
+            targets,
+            message,
+            letter.retry_policy.attempt(),
+            turn,
+        );
     }
 
     /// Publishes a letter with one outcome for all its targets, of which there may be none.
@@ -378,7 +384,7 @@ impl DeadLetterRouter {
         let attempt = letter.retry_policy.attempt();
         let confirm = self.state.letters().send(letter, screening.n_answers(n));
         let confirm = self.router.tracked_confirm(screening, n, Some(confirm), turn);
-        self.router.publish_to(targets.recipients(confirm), targets, message, attempt, turn);
+        self.router.copier.publish_to(targets.recipients(confirm), targets, message, attempt, turn);
     }
 
     /// Returns whether a letter's queue has outlived the epoch in which the letter was sent. A

@@ -1,16 +1,30 @@
 //! Copies a routed message to its queues: at once, or in steps as the node has room.
 
-use leveret_engine::Block;
+use std::sync::Arc;
+
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
+use leveret_engine::{Block, ConfirmRun, PublishBatch};
+use leveret_frontend::memory::untracked_bytes;
 use smallvec::SmallVec;
 
-use super::{InternalMessage, RETRY_MS, Router, Targets};
-use crate::state::{AT_ONCE, FanOut, LetterRoom, Recipient, Timer, Turn};
+use super::{InternalMessage, RETRY_MS, Targets};
+use crate::proxy::OriginProxy;
+use crate::state::{AT_ONCE, FanOut, LetterRoom, NodeState, QueueCell, Recipient, Timer, Turn};
 
 pub(super) type Recipients = SmallVec<[Recipient; 2]>;
 
-impl Router {
+/// Publishes the copies of the node's own messages.
+pub(crate) struct Copier {
+    state: Arc<NodeState>,
+    origin: Arc<OriginProxy>,
+}
+
+impl Copier {
+    pub(super) fn new(state: &Arc<NodeState>, origin: &Arc<OriginProxy>) -> Self {
+        Self { state: Arc::clone(state), origin: Arc::clone(origin) }
+    }
+
     /// Publishes a message to some of its targets.
     pub(super) fn publish_to(
         &self,
@@ -67,6 +81,23 @@ impl Router {
         if !line.is_empty() {
             let next = if bytes > 0 { turn.now } else { turn.now.plus(RETRY_MS) };
             self.state.timers().arm(Timer::FanOuts, &line.armed, Some(next));
+        }
+    }
+
+    /// Publishes blocks of one record to a queue, which answers `confirm` for each.
+    pub(super) fn publish_each(
+        &self,
+        cell: &Arc<QueueCell>,
+        blocks: impl Iterator<Item = Block>,
+        confirm: Option<ConfirmRun>,
+        attempt: Attempt,
+        turn: &mut Turn<'_>,
+    ) {
+        for block in blocks {
+            self.state.journal().pressure().note_published(untracked_bytes(&block));
+            let confirms = SmallVec::from_iter(confirm);
+            let incoming = PublishBatch { block, confirms };
+            self.origin.publish(cell, None, incoming, attempt, turn);
         }
     }
 
