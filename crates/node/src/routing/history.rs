@@ -140,7 +140,9 @@ impl Router {
         let is_unbound = |it: &mut Arc<SteppedReplay>| {
             !self.state.topology().read().is_bound(&it.replay.binding)
         };
-        all.extract_if(.., is_unbound).for_each(|unbound| line.end(&unbound));
+        for unbound in all.extract_if(.., is_unbound) {
+            line.end(&unbound);
+        }
         let step_bytes = self.state.journal().step_bytes();
         let mut bytes = 0;
         for stepped in &all {
@@ -149,8 +151,11 @@ impl Router {
             }
         }
         self.state.finish(turn);
-        let done = all.iter().filter(|it| it.n_unsent() == 0 && self.is_confirmed(it));
-        done.for_each(|it| line.end(it));
+        for stepped in &all {
+            if stepped.n_unsent() == 0 && self.is_confirmed(stepped) {
+                line.end(stepped);
+            }
+        }
         if !line.is_empty() {
             let next = if bytes > 0 { now } else { now.plus(RETRY_MS) };
             self.state.timers().arm(Timer::Replays, &line.armed, Some(next));
@@ -168,15 +173,16 @@ impl Router {
     /// A replay waits for other nodes only if its own queues have publishes to confirm.
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
+        if room.are_queues_full() || self.state.letter_throttle().is_disk_exhausted() {
+            return false;
+        }
         let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };
         let is_behind = |id: QueueId| {
             self.state.fan_outs().has_copy_for(id)
                 || self.origin.publishes().own_backlog(id) >= backlog_max
         };
         let (queues, _) = stepped.reached();
-        !room.are_queues_full()
-            && !self.state.letter_throttle().is_disk_exhausted()
-            && !queues.into_iter().any(is_behind)
+        !queues.into_iter().any(is_behind)
     }
 
     /// A client's publish can overtake those that are still on their way to their queues.

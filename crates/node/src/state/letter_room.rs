@@ -69,10 +69,14 @@ impl LetterRoom<'_> {
     /// joining the `backlog` for a target. Each source has a window, but many may share a target.
     pub(crate) fn holds_back(self, target: QueueId, backlog: impl FnOnce() -> usize) -> bool {
         let memory = self.0.memory();
-        let (used, total) = (memory.used(), memory.limits().total);
+        let used = memory.used();
+        let total = memory.limits().total;
         let free = total.saturating_sub(used);
+        if used <= free {
+            return false;
+        }
         let backlog_max = (free / FREE_BACKLOG_SHARE).max(total / LEAST_BACKLOG_SHARE);
-        used > free && (self.0.peers().service(target) != Service::Full || backlog() > backlog_max)
+        self.0.peers().service(target) != Service::Full || backlog() > backlog_max
     }
 
     /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.

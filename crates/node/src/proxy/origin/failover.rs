@@ -108,7 +108,9 @@ impl OriginFailover {
             let before = std::mem::replace(&mut state.followed, Followed::Synced(route)).leader();
             let mut connections: Vec<_> = state.producers.keys().copied().collect();
             connections.sort();
-            connections.into_iter().for_each(|connection| state.rewind(connection));
+            for connection in connections {
+                state.rewind(connection);
+            }
             if leads == Leads::Here {
                 let out = state.consumers.values().flat_map(|consumer| consumer.release_unacked());
                 out.for_each(|range| state.earlier.insert(row(range)));
