@@ -69,11 +69,6 @@ pub struct Log {
 
 /// Follows the messages of a log. Calls are static, so an empty method costs nothing.
 pub(super) trait Observer {
-    /// Whether the queue has message groups or sessions, whose order survives a requeue.
-    fn has_groups(&self) -> bool {
-        false
-    }
-
     /// The leader is about to append messages, the first of them at `first`.
     fn on_append(&mut self, first: Seq, now: Timestamp);
 

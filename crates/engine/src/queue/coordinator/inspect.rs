@@ -5,7 +5,6 @@ use crate::ids::{ConsumerId, Seq};
 use crate::queue::ConsumerView;
 use crate::queue::delivery::deliverer::Deliverer::{Stream, Work};
 use crate::queue::delivery::resting;
-use crate::queue::log::Observer;
 use crate::queue::stats::{QueueCounts, QueueStats};
 use crate::queue::tracking::{OffsetLag, Tracking};
 #[cfg(test)]
@@ -61,7 +60,7 @@ impl Queue {
     /// Whether the queue has message groups or sessions.
     #[must_use]
     pub fn has_groups(&self) -> bool {
-        self.delivery.has_groups()
+        self.delivery.groups().is_some_and(|groups| groups.is_enabled())
     }
 
     /// Returns the state of the queue's limits and consumers. Visits every consumer.

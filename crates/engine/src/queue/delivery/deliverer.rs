@@ -23,10 +23,6 @@ pub(in crate::queue) enum Deliverer {
 }
 
 impl Observer for Deliverer {
-    fn has_groups(&self) -> bool {
-        self.groups().is_some_and(|groups| groups.is_enabled())
-    }
-
     fn on_append(&mut self, first: Seq, now: Timestamp) {
         match self {
             Self::Work(work) => work.backlog.on_append(first, now),

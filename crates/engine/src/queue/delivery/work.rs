@@ -33,7 +33,7 @@ use crate::queue::effects::{DeleteCause, Effects};
 use crate::queue::features::expiry;
 use crate::queue::features::last_use::LastUse;
 use crate::queue::features::throttle::{LetterFlow, grant_of};
-use crate::queue::log::{Log, Observer};
+use crate::queue::log::Log;
 use crate::queue::storage::loads;
 use crate::queue::storage::ops::{DropReason, OpIndex};
 use crate::queue::storage::paging::{HeadNeed, Needs};

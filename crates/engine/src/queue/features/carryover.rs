@@ -3,7 +3,6 @@
 //! Stored messages are never rewritten. Their expiry is computed again whenever they come into
 //! memory, and they stay in the priority level that they were published to.
 
-use crate::queue::features::parked::Parked;
 use crate::queue::stats::QueueStats;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
@@ -48,21 +47,22 @@ impl Carryover {
         Some(self.0.as_ref()?.rules.ttl_changed_at?.plus(APPLY_GRACE_MS))
     }
 
+    #[inline]
+    pub(in crate::queue) fn keeps_classic_levels(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.keeps_classic_levels)
+    }
+
+    /// Gives later publishes the queue's own levels. No message may be left for them to overtake.
+    pub(in crate::queue) fn end_classic_levels(&mut self) {
+        if let Some(state) = &mut self.0 {
+            state.keeps_classic_levels = false;
+        }
+    }
+
     /// Returns the settings by which a publish gets its level, if they are not the queue's own.
     #[inline]
-    pub(in crate::queue) fn level_settings(
-        &mut self,
-        messages: &Messages,
-        parked: &Parked,
-        has_groups: bool,
-    ) -> Option<QueueSettings> {
-        let state = self.0.as_mut().filter(|state| state.keeps_classic_levels)?;
-        // These can become ready again, in the level that they have.
-        let outstanding = messages.unacked() + messages.in_flight() + parked.delayed();
-        state.keeps_classic_levels = messages.ready().n > 0 || has_groups && outstanding.n > 0;
-        if !state.keeps_classic_levels {
-            return None;
-        }
+    pub(in crate::queue) fn level_settings(&self) -> Option<QueueSettings> {
+        let state = self.0.as_ref().filter(|state| state.keeps_classic_levels)?;
         let max = state.rules.classic_max_priority?;
         Some(QueueSettings { max_priority: Some(max).filter(|max| *max > 0), ..Default::default() })
     }

@@ -48,8 +48,7 @@ impl Log {
         observer: &mut impl Observer,
     ) {
         let any_persistent = block.any_persistent();
-        let classic =
-            self.carryover.level_settings(&self.messages, &self.parked, observer.has_groups());
+        let classic = self.carryover.level_settings();
         let settings = classic.as_ref().unwrap_or(&self.settings);
         if let Some(priority) = priorities::common_level(&block, settings) {
             self.append(priority, block, now, fx, observer);

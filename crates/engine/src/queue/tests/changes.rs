@@ -95,6 +95,20 @@ fn later_messages_of_a_quorum_queue_do_not_overtake_its_classic_backlog() {
 }
 
 #[test]
+fn later_messages_do_not_overtake_a_classic_backlog_that_a_consumer_never_takes() {
+    for no_ack in [false, true] {
+        let mut bench = Bench::new(classic());
+        bench.publish(1..3);
+        change(&mut bench, quorum());
+        bench.consume(ConsumerSpec { no_ack, ..spec(1) });
+        assert_eq!(bench.ready(), 0);
+        bench.publish(3..5);
+        bench.cancel(1);
+        assert_eq!(drain(&mut bench), [1, 2, 3, 4]);
+    }
+}
+
+#[test]
 fn delayed_classic_message_stays_first_in_its_group_in_a_quorum_queue() {
     let grouped = |id| Draft { id, group: Some(b'a'), ..Draft::default() };
     let retry = DelayedRetry { kind: RetryKind::All, min: 100, max: 100, multiplier: 0, jitter: 0 };

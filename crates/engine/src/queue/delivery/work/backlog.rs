@@ -38,12 +38,15 @@ pub(in crate::queue) struct Backlog {
     pub(super) is_of_stream: bool,
 }
 
-impl Observer for Backlog {
+impl Backlog {
+    /// Whether the queue has message groups or sessions, whose order survives a requeue.
     #[inline]
-    fn has_groups(&self) -> bool {
+    pub(in crate::queue::delivery) fn has_groups(&self) -> bool {
         self.groups.is_enabled()
     }
+}
 
+impl Observer for Backlog {
     #[inline]
     fn on_append(&mut self, first: Seq, now: Timestamp) {
         if !self.is_of_stream {

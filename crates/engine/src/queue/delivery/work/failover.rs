@@ -11,7 +11,7 @@ use crate::queue::delivery::work::claims::Holder;
 use crate::queue::delivery::work::limits::ConsumerProgress;
 use crate::queue::effects::Effects;
 use crate::queue::latency::LatencySampler;
-use crate::queue::log::{Log, Observer};
+use crate::queue::log::Log;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::time::Timestamp;

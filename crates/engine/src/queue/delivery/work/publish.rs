@@ -7,8 +7,8 @@ use crate::queue::delivery::work::limits::{Cut, LengthLimits, is_long};
 use crate::queue::effects::{Effects, PublishBatch};
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::{priorities, schedules};
+use crate::queue::log::Log;
 use crate::queue::log::append::Attempt;
-use crate::queue::log::{Log, Observer};
 use crate::queue::lookup::Demand;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
@@ -76,6 +76,9 @@ impl WorkDelivery {
             log.discards.counts_mut().refused += u64::from(block.len());
             return false;
         }
+        if log.carryover.keeps_classic_levels() && !self.may_be_overtaken(log) {
+            log.carryover.end_classic_levels();
+        }
         let before = drops_undelivered(log).then(|| log.next_positions());
         let one_by_one =
             priorities::is_small_and_mixed(&block, &log.settings) && self.has_waiting_consumer(log);
@@ -98,6 +101,16 @@ impl WorkDelivery {
             self.backlog.drop_undelivered(log, &before, fx);
         }
         true
+    }
+
+    /// Whether a message still has a place in the order of delivery. An assigned one does, because
+    /// its consumer may never take it, and so does every message of a group until it is settled.
+    #[cold]
+    fn may_be_overtaken(&self, log: &Log) -> bool {
+        let outstanding = log.messages.unacked() + log.parked.delayed();
+        log.messages.ready().n > 0
+            || self.consumers.iter().flat_map(|it| it.all()).any(|it| !it.assigned.is_empty())
+            || self.backlog.has_groups() && outstanding.n > 0
     }
 
     /// Accepts the messages that fit and refuses the others. Accepted messages are assigned before
