@@ -16,6 +16,7 @@ use crate::drops::DropDetail;
 use crate::exchange::deduplication::KeySource;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
+use crate::limits::DEAD_LETTERS_SENT_BYTES_MAX;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::discards::Discards;
@@ -55,6 +56,8 @@ pub struct Log {
     pub(super) parked: Parked,
     /// Whether a disk alarm holds back letters.
     pub(super) letter_flow: LetterFlow,
+    /// The limit on the bytes of unconfirmed letters. `parked` is empty before the first one.
+    letter_bytes_max: u64,
     pub(super) carryover: Carryover,
     pub(super) stats: QueueStats,
     pub(super) discards: Discards,
@@ -93,6 +96,7 @@ impl Log {
             disk: Disk::default(),
             parked: Parked::default(),
             letter_flow: LetterFlow::Free,
+            letter_bytes_max: DEAD_LETTERS_SENT_BYTES_MAX,
             carryover: Carryover::default(),
             stats: QueueStats::default(),
             discards: Discards::default(),
@@ -126,6 +130,7 @@ impl Log {
         self.behaviours = before.behaviours;
         self.replica = before.replica.emptied();
         self.tables = before.tables.emptied(&self.settings);
+        self.letter_bytes_max = before.letter_bytes_max;
         self.carryover = before.carryover;
         self.stats = before.stats;
         self.format = before.format;

@@ -18,8 +18,6 @@ use crate::block::Block;
 use crate::drops::DropCause;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::{DELAYED_MESSAGES_MAX, LETTER_GRANT_BATCH_BYTES};
-#[cfg(doc)]
-use crate::queue::Queue;
 use crate::queue::lookup::DEFERRED;
 use crate::queue::ranges::{positions, push_seq_ranges};
 use crate::queue::stats::Amount;
@@ -194,11 +192,10 @@ impl Parked {
         freed + parked.due_ahead.shrink_by(bytes.saturating_sub(freed))
     }
 
-    /// Does the work of [`Queue::set_memory_limits`].
-    pub(in crate::queue) fn set_memory_limits(&mut self, bytes: usize, letter_bytes_min: u64) {
+    /// Limits the memory of the messages that are read ahead.
+    pub(in crate::queue) fn set_memory_limit(&mut self, bytes: usize) {
         if let Some(parked) = &mut self.0 {
             parked.memory_limit = Some(bytes);
-            parked.letters.set_memory_limit(bytes as u64, letter_bytes_min);
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Log;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq, SeqRange};
-use crate::limits::UNPARKED_LETTER_BYTES_MAX;
+use crate::limits::{DEAD_LETTERS_SENT_BYTES_MAX, UNPARKED_LETTER_BYTES_MAX};
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::deaths;
@@ -23,6 +23,10 @@ use std::ops::Range;
 
 /// An epoch that no leader reaches.
 const LAST_EPOCH: u64 = u32::MAX as u64;
+
+/// The divisor of the node's memory limit for messages that gives the bytes of unconfirmed letters.
+/// Proxies, links and replication logs each have a copy of them.
+const UNCONFIRMED_SHARE: u64 = 8;
 
 /// Whether messages become letters, and when.
 impl Log {
@@ -139,8 +143,9 @@ impl Log {
     /// Hands out parked dead letters or due messages for routing, up to the in-flight limits.
     pub(in crate::queue) fn send_dead_letters(&mut self, fx: &mut Effects) {
         if self.replica.is_delivery_enabled() {
+            let bytes_max = self.letter_bytes_max;
             let Self { identity, settings, messages, letter_flow, parked, .. } = self;
-            parked.send(LetterSource { identity, settings, messages, letter_flow }, fx);
+            parked.send(LetterSource { identity, settings, messages, letter_flow, bytes_max }, fx);
         }
     }
 
@@ -153,7 +158,9 @@ impl Log {
 
     /// Like [`Queue::set_memory_limit`], with the least that the bound on letters may be.
     pub fn set_memory_limits(&mut self, bytes: usize, letter_bytes_min: u64) {
-        self.parked.set_memory_limits(bytes, letter_bytes_min);
+        self.parked.set_memory_limit(bytes);
+        let share = bytes as u64 / UNCONFIRMED_SHARE;
+        self.letter_bytes_max = share.max(letter_bytes_min).min(DEAD_LETTERS_SENT_BYTES_MAX);
     }
 
     /// Whether a letter that was just handed out has been routed before, and is sent again for one

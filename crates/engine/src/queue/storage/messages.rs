@@ -23,7 +23,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Messages {
     /// One level for each priority used so far.
-    levels: Vec<Level>,
+    levels: Box<[Level]>,
     ready: Amount,
     unacked: Amount,
     in_flight: Amount,
@@ -147,7 +147,7 @@ impl Messages {
     /// Returns the bytes allocated for the list of levels.
     #[cfg(test)]
     pub(in crate::queue) fn level_list_bytes(&self) -> usize {
-        self.levels.capacity() * size_of::<Level>()
+        size_of_val(&*self.levels)
     }
 
     /// Returns the blocks that are in memory.
@@ -190,7 +190,7 @@ impl Messages {
     /// Adds a recovered level, below the others, with the amount of its ready messages.
     pub(super) fn add_recovered(&mut self, level: Level, ready: Amount) {
         self.ready += ready;
-        self.levels.push(level);
+        self.insert_level(self.levels.len(), level);
     }
 
     /// Sets the position of a priority's next message. The skipped positions are done.
@@ -289,10 +289,16 @@ impl Messages {
     fn level_for(&mut self, priority: u8) -> &mut Level {
         let at = self.levels.partition_point(|level| level.priority > priority);
         if self.levels.get(at).is_none_or(|level| level.priority != priority) {
-            // Most queues have a single level, so do not over-allocate.
-            self.levels.reserve_exact(1);
-            self.levels.insert(at, Level::new(priority));
+            self.insert_level(at, Level::new(priority));
         }
         &mut self.levels[at]
+    }
+
+    #[cold]
+    fn insert_level(&mut self, at: usize, level: Level) {
+        let mut levels = std::mem::take(&mut self.levels).into_vec();
+        levels.reserve_exact(1);
+        levels.insert(at, level);
+        self.levels = levels.into_boxed_slice();
     }
 }

@@ -243,6 +243,15 @@ fn postponed_messages_keep_their_order() {
 }
 
 #[test]
+fn memory_limit_bounds_the_first_letters_of_a_queue() {
+    let mut exchange = Exchange::new(|_| vec![REMOTE]);
+    exchange.bench.queue.set_memory_limit(8 << 20);
+    exchange.publish(0..100, 64 << 10, |_| 10);
+    exchange.pass(10);
+    assert_eq!(exchange.remote.len(), 16);
+}
+
+#[test]
 fn mixed_delays_are_read_ahead_within_the_memory_limit() {
     const N: u64 = 4000;
     let delay = |number: u64| 10 + number * 1237 % N * 10;

@@ -32,7 +32,7 @@ pub(super) struct Letters {
     serials: Serials,
     /// The letters in flight that limit further new ones.
     window: Amount,
-    /// The limit on the bytes of the window and of each lane, once the memory limit is known.
+    /// The limit on the bytes of the window and of each lane, from the first hand-out on.
     bytes_max: Option<u64>,
     /// The hand-outs that the caller has yet to route, oldest first.
     routing: VecDeque<HandOut>,
@@ -170,10 +170,8 @@ impl Letters {
         self.n_in_step >= DEAD_LETTER_STEP_MESSAGES
     }
 
-    /// Limits the bytes in flight to an eighth of the node's memory limit for messages. Proxies,
-    /// links and replication logs each have a copy of them.
-    pub(super) fn set_memory_limit(&mut self, bytes: u64, bytes_min: u64) {
-        let bytes_max = (bytes / 8).max(bytes_min).min(DEAD_LETTERS_SENT_BYTES_MAX);
+    /// Limits the bytes of the window and of each lane.
+    pub(super) fn set_bytes_max(&mut self, bytes_max: u64) {
         if self.bytes_max.replace(bytes_max) != Some(bytes_max) {
             let lanes: Vec<_> = self.lanes.keys().copied().collect();
             lanes.into_iter().for_each(|id| self.update_lane(id));

@@ -51,6 +51,8 @@ pub(in crate::queue) struct LetterSource<'a> {
     pub(in crate::queue) settings: &'a QueueSettings,
     pub(in crate::queue) messages: &'a mut Messages,
     pub(in crate::queue) letter_flow: &'a mut LetterFlow,
+    /// The limit on the bytes of unconfirmed letters.
+    pub(in crate::queue) bytes_max: u64,
 }
 
 impl Parked {
@@ -58,6 +60,7 @@ impl Parked {
     #[inline]
     pub(in crate::queue) fn send(&mut self, mut source: LetterSource<'_>, fx: &mut Effects) {
         let Some(parked) = &mut self.0 else { return };
+        parked.letters.set_bytes_max(source.bytes_max);
         let route = DeadLetterRoute::of(source.identity, source.settings);
         // Without a dead-letter exchange they wait for one; RabbitMQ drops them.
         let has_exchange = source.settings.delays_for.is_some() || route.is_some();
