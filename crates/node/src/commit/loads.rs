@@ -68,7 +68,6 @@ impl ChunkLoader {
             let limits = self.state.memory().limits();
             // Small chunks never wait behind uploads; they have an allowance instead.
             if bytes < LARGE_BLOCK_BYTES.min(limits.huge) {
-                self.state.journal().loads().spend_allowance(bytes);
                 return Some(load);
             }
             // A chunk that a smaller limit has found on disk must be read all the same.
@@ -122,7 +121,7 @@ impl ChunkLoader {
     /// Passes a chunk to its queue, or a failure to the repair.
     pub fn finish_load(&self, load: &ChunkLoad, read: Result<Bytes, ReadError>, now: Timestamp) {
         let read = read.map(|bytes| self.state.memory().track_as(MemoryUse::Reads, bytes));
-        let is_accepted = self.with_queue(load, now, |queue, fx| {
+        let is_accepted = self.with_queue(load, read.as_ref().ok(), now, |queue, fx| {
             queue.offer_chunk(load.id, read.as_ref().ok(), now, fx)
         });
         let error = match read {
@@ -139,9 +138,9 @@ impl ChunkLoader {
     /// replicas drops its messages at once, and the result is then false.
     pub(crate) fn loaded(&self, load: &ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
         let has_others = self.replicas.repair().has_other_replicas(&load.cell);
-        if !has_others
-            && !self.with_queue(load, now, |queue, fx| queue.chunk_loaded(load.id, bytes, now, fx))
-        {
+        let offer =
+            |queue: &mut Queue, fx: &mut Effects| queue.chunk_loaded(load.id, bytes, now, fx);
+        if !has_others && !self.with_queue(load, bytes, now, offer) {
             return false;
         }
         let read = bytes
@@ -210,11 +209,16 @@ impl ChunkLoader {
     fn with_queue(
         &self,
         load: &ChunkLoad,
+        chunk: Option<&Bytes>,
         now: Timestamp,
         offer: impl FnOnce(&mut Queue, &mut Effects) -> bool,
     ) -> bool {
         if !load.is_wanted() {
             return true;
+        }
+        // Only now is the size known: a chunk also has properties, and messages that have left.
+        if let (Some(chunk), None) = (chunk, &load.reservation) {
+            self.state.journal().loads().spend_allowance(chunk.len());
         }
         let mut turn = Turn::new(now);
         let is_accepted = self.executor.with_queue(&load.cell, &mut turn, offer);

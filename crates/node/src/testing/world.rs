@@ -121,6 +121,8 @@ struct Process {
     /// The number of Raft entries that the process has applied.
     n_applied: usize,
     writer: Writer,
+    /// The chunks that are being read.
+    n_reading: usize,
     tick_at: u64,
     /// While the process hangs, the events that it handles when it wakes.
     missed: Option<Vec<Event>>,
@@ -501,6 +503,7 @@ impl World {
             granted_until: Cell::default(),
             n_applied,
             writer: Writer::default(),
+            n_reading: 0,
             tick_at: u64::MAX,
             missed: None,
         });

@@ -128,6 +128,27 @@ fn dead_lettering_a_paged_out_backlog_waits_for_the_disk() {
 }
 
 #[test]
+fn allowance_of_reads_counts_whole_chunks_and_not_only_their_bodies() {
+    const ALLOWANCE: usize = 200_000;
+    let bench = Bench::new();
+    for batch in 0..50 {
+        bench.publish(bodies(batch * 1000..(batch + 1) * 1000, 4), true);
+    }
+    bench.node.limit_memory(0);
+    bench.commit();
+    bench.node.state().journal().loads().set_allowance(ALLOWANCE);
+    bench.limit_length();
+    let mut read = 0;
+    while let Some(load) = bench.node.next_load(Waker::noop()) {
+        assert!(read < ALLOWANCE, "{read} bytes were read");
+        let chunk = bench.store.read_chunk(&load.key).unwrap();
+        read += chunk.len();
+        bench.node.chunk_loader().finish_load(&load, Ok(chunk), NOW);
+    }
+    assert!(read >= ALLOWANCE, "{read} bytes were read");
+}
+
+#[test]
 fn reads_for_dead_letters_resume_without_a_group_commit_when_memory_pressure_ends() {
     let bench = Bench::new();
     bench.fill(64, 64 << 10, false);

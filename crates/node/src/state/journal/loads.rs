@@ -162,7 +162,7 @@ impl LoadQueue {
         }
     }
 
-    /// Counts a small chunk that is about to be read.
+    /// Counts a small chunk that has been read.
     pub(crate) fn spend_allowance(&self, bytes: usize) {
         if let Some(allowance) = &mut self.inner.lock().allowance {
             *allowance = allowance.saturating_sub(bytes);

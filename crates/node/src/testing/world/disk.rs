@@ -15,6 +15,9 @@ use super::{Event, World};
 use crate::commit::SealedGroup;
 use crate::state::ChunkLoad;
 
+/// The number of chunks that are read at a time, as with the server's reader threads.
+const READERS: usize = 2;
+
 /// The groups on their way to the disk.
 #[derive(Default)]
 pub(super) struct Writer {
@@ -77,7 +80,11 @@ impl World {
                 self.write(of);
             }
         }
-        while let Some(load) = self.node(of).and_then(|node| node.next_load(&READER)) {
+        while let Some(process) = &mut self.machines[of].process
+            && process.n_reading < READERS
+            && let Some(load) = process.node.next_load(&READER)
+        {
+            process.n_reading += 1;
             if self.detail.is_some() {
                 let takes = self.random.random_range(0..9) + self.disk_delay(of);
                 self.disk_step_in(takes, of, DiskStep::Load(Box::new(load)));
@@ -184,6 +191,7 @@ impl World {
     }
 
     fn load(&mut self, of: usize, load: &ChunkLoad) {
+        self.machines[of].process.as_mut().unwrap().n_reading -= 1;
         let (now, node) = (self.time_of(of), self.node(of).unwrap());
         node.chunk_loader().finish_load(load, self.machines[of].store.read_chunk(&load.key), now);
         // On intact disks, a repair would hide a bug.

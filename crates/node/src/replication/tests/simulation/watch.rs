@@ -171,7 +171,10 @@ impl Watch {
         if let Some(limits) = scene.plan.resources.budget {
             let held = node.memory().used();
             let max = limits.total + limits.largest_without_turn();
-            self.has_exceeded_budget |= held > limits.member_peak();
+            if held > limits.member_peak() && !self.has_exceeded_budget {
+                self.has_exceeded_budget = true;
+                trace!(scene, "{machine} exceeds its peak: {:?}", node.memory());
+            }
             let is_member = node.membership().is_some();
             assert!(
                 held <= if is_member { 3 * max } else { max },
