@@ -12,6 +12,7 @@ mod mix;
 mod nodes;
 mod offsets;
 mod retained;
+mod rules;
 mod unread;
 mod wire;
 

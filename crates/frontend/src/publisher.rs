@@ -373,7 +373,7 @@ impl Publisher {
     ) -> Result<(), Box<PublishError>> {
         let record = checked.record(message);
         let targets = self.routes.targets(route);
-        check_fan_out(&record, targets.len(), context.broker)?;
+        check_fan_out(&record, targets.len(), &[], context.broker)?;
         context.client.budget.spend(targets.len() as u64);
         context.client.budget.spend_on_copies(targets.len(), copy_bytes(&record), context.broker);
         context.stats.record_routed(targets, 1);

@@ -1,7 +1,8 @@
 //! Limits what a connection adds to queues in one turn, because backpressure and other connections
 //! act only between turns.
 
-use leveret_model::exchange::rules::RuleCopy;
+use leveret_model::exchange::rules::PlannedCopy;
+use leveret_model::record::sections::Sections;
 use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
 
 use crate::broker::Broker;
@@ -95,12 +96,16 @@ impl TurnBudget {
 pub(crate) fn check_fan_out(
     record: &NewRecord<'_>,
     n_queues: usize,
+    copies: &[PlannedCopy],
     broker: &impl Broker,
 ) -> Result<(), PublishError> {
+    let n_queues = n_queues + copies.len();
     if n_queues <= 1 {
         return Ok(());
     }
-    let bytes_each = record.stored_len() + broker.sections().as_bytes().len();
+    let sections = broker.sections();
+    let mean_growth = growth(record, sections, copies) / n_queues;
+    let bytes_each = record.stored_len() + sections.as_bytes().len() + mean_growth;
     let bytes_max = broker.environment().memory.limits().copies_max(record.persistent);
     if n_queues * bytes_each > bytes_max {
         return Err(PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max });
@@ -108,10 +113,19 @@ pub(crate) fn check_fan_out(
     Ok(())
 }
 
-/// Returns the memory of a message in `n_queues` queues, and of the copies that rules have made.
-pub(crate) fn fan_out_bytes(record: &NewRecord<'_>, n_queues: usize, copies: &[RuleCopy]) -> usize {
-    let rule_bytes: usize = copies.iter().map(|copy| copy_bytes(&copy.record(record))).sum();
-    n_queues * copy_bytes(record) + rule_bytes
+/// Returns the memory of a message in `n_queues` queues, and of the copies that rules ask for.
+pub(crate) fn fan_out_bytes(
+    record: &NewRecord<'_>,
+    sections: Sections<'_>,
+    n_queues: usize,
+    copies: &[PlannedCopy],
+) -> usize {
+    let bytes_each = copy_bytes(record) + sections.as_bytes().len();
+    (n_queues + copies.len()) * bytes_each + growth(record, sections, copies)
+}
+
+fn growth(record: &NewRecord<'_>, sections: Sections<'_>, copies: &[PlannedCopy]) -> usize {
+    copies.iter().map(|copy| copy.growth(record.properties, sections)).sum()
 }
 
 /// Returns the memory that one more queue needs for a message. The queues share a body by

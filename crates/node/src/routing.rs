@@ -6,6 +6,7 @@ mod fan_out;
 mod grants;
 mod group_letters;
 mod history;
+mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -22,16 +23,16 @@ use leveret_engine::record::send_id::SendId;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
-    Block, ConfirmRun, Exchange, QueueId, QueueMeta, Routable, RouteDecision, Routed, Timestamp,
+    Block, ConfirmRun, Exchange, QueueMeta, Routable, RouteDecision, Routed, Timestamp,
 };
 use leveret_frontend::{Screening, Tap, TapEvent};
-use smallvec::SmallVec;
 
-use self::fan_out::{Copier, Recipients};
+use self::fan_out::Copier;
+use self::targets::Targets;
 use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
-use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, RuleCopies, Turn};
+use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, Turn};
 use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
@@ -51,36 +52,6 @@ pub(crate) struct Router {
     dedup: Arc<Deduplicator>,
     origin: Arc<OriginProxy>,
     copier: Copier,
-}
-
-/// The queues that an [`InternalMessage`] is routed to.
-struct Targets {
-    cells: SmallVec<[Arc<QueueCell>; 2]>,
-    /// The drop cause to record for a dead letter if `cells` is empty.
-    if_none: DropCause,
-    /// Whether the message is addressed to a queue or a topic whose status refuses it.
-    is_closed: bool,
-    screening: Screening,
-    copies: RuleCopies,
-    /// Whether the copies may be made in steps.
-    may_wait: bool,
-}
-
-impl Targets {
-    /// Returns the number of publishes to one of the queues.
-    fn n_publishes_to(&self, queue: QueueId) -> usize {
-        self.copies.get(&queue).map_or(1, Vec::len)
-    }
-
-    /// Returns the number of publishes to all queues.
-    fn n_publishes(&self) -> usize {
-        self.cells.iter().map(|cell| self.n_publishes_to(cell.id)).sum()
-    }
-
-    /// Returns all queues, each with the same confirm.
-    fn recipients(&self, confirm: Option<ConfirmRun>) -> Recipients {
-        self.cells.iter().map(|cell| (Arc::clone(cell), confirm)).collect()
-    }
 }
 
 /// A message that the node publishes itself, such as a dead letter or a firehose trace.
@@ -158,9 +129,10 @@ impl Router {
         wanted: impl Fn(&QueueMeta) -> bool,
         turn: &mut Turn<'_>,
     ) -> Option<DropCause> {
-        let targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
+        let mut targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
+        targets.may_wait = false;
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
-        self.send_to(Targets { may_wait: false, ..targets }, message, turn);
+        self.send_to(targets, message, turn);
         dropped
     }
 
@@ -175,8 +147,8 @@ impl Router {
     ) {
         let mut targets = self.targets(vhost, message, |_| true, Screening::default(), turn.now);
         let bytes = grants::size_of_copy(message.block.record(0));
-        targets.may_wait =
-            LetterRoom(&self.state).exceeds_step(message.block, targets.n_publishes());
+        let room = LetterRoom(&self.state);
+        targets.may_wait = room.exceeds_step(targets.n_publishes(), targets.bytes(message.block));
         let is_line_taken = targets.may_wait && !self.state.fan_outs().is_empty();
         targets.cells.retain(|cell| {
             let is_full = is_line_taken
@@ -198,7 +170,7 @@ impl Router {
 
     fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
         let confirm = self.tracked_confirm(targets.screening, targets.n_publishes(), None, turn);
-        self.copier.publish_to(targets.recipients(confirm), targets, message, Attempt::Final, turn);
+        self.copier.publish_to(targets, message, Attempt::Final, |_, _| confirm, turn);
     }
 
     fn targets(
@@ -209,19 +181,12 @@ impl Router {
         screening: Screening,
         now: Timestamp,
     ) -> Targets {
-        let if_none = DropCause::DeadLetterUnroutable;
-        let mut targets = Targets {
-            cells: SmallVec::default(),
-            if_none,
-            is_closed: false,
-            screening,
-            copies: RuleCopies::new(),
-            may_wait: true,
-        };
+        let mut targets = Targets::none(screening);
         let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
         if vhost.check_sends(message.exchange, message.keys).is_err() {
-            return Targets { is_closed: true, ..targets };
+            targets.is_closed = true;
+            return targets;
         }
         let record = message.block.record(0);
         let routable = Routable::from_record(&record, message.keys);
@@ -242,15 +207,9 @@ impl Router {
         targets.cells.extend(queues.filter_map(|queue| self.state.queues().get(queue.id)));
         for copy in routed.copies() {
             let queue = topology.queue_by_id(copy.queue).filter(|queue| wanted(queue));
-            let Some(cell) = queue.and_then(|it| self.state.queues().get(it.id)) else { continue };
-            let blocks = targets.copies.entry(cell.id).or_insert_with(|| {
-                if routed.queues().contains(&cell.id) {
-                    return vec![message.block.clone()];
-                }
-                targets.cells.push(cell);
-                Vec::new()
-            });
-            blocks.push(copy.block(&record));
+            if let Some(cell) = queue.and_then(|it| self.state.queues().get(it.id)) {
+                targets.add_copy(cell, copy);
+            }
         }
         // A preview is the routing of a letter that was counted when it was first sent.
         if has_exchange && !targets.screening.is_preview {

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_model::exchange::rules::RuleCopy;
+use leveret_model::exchange::rules::PlannedCopy;
 use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, LookupError, Schedule};
 use leveret_model::record::sections::Sections;
@@ -79,8 +79,8 @@ pub trait CommitHooks {
 #[derive(Default)]
 struct Destinations {
     queues: SmallVec<[QueueId; 2]>,
-    /// The copies that the rules of topics have made.
-    copies: Vec<RuleCopy>,
+    /// The copies that the rules of topics ask for.
+    copies: Vec<PlannedCopy>,
     only_delayed: bool,
     is_refused: bool,
     screening: Screening,
@@ -429,9 +429,8 @@ fn publish_one<B: Broker>(
         broker.publish(*queue, &record, confirm);
     }
     publish_copies(broker, &record, &found.copies, confirm);
-    let bytes = fan_out_bytes(&record, found.queues.len(), &found.copies);
-    let section_bytes = n_queues * stored.sections().as_bytes().len();
-    (bytes + section_bytes).max(record.body.len())
+    let bytes = fan_out_bytes(&record, stored.sections(), found.queues.len(), &found.copies);
+    bytes.max(record.body.len())
 }
 
 /// Reports the fates of a commit's messages as the confirms or outcomes of a publisher.

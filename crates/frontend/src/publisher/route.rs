@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use leveret_model::drops::DropCause;
-use leveret_model::exchange::rules::{RuleCopy, RuleInput};
+use leveret_model::exchange::rules::{PlannedCopy, RuleInput};
 use leveret_model::record::sections::SectionsBuf;
 use leveret_model::topology::RouteDependencies;
 use leveret_model::{
@@ -103,10 +103,20 @@ impl Publisher {
         let by_levels =
             context.hooks.topic_keys().map(|keys| route_levels(message, keys, routed, context));
         if let Some(queues) = &by_levels {
-            check_fan_out(&record, queues.len(), context.broker)?;
+            check_fan_out(&record, queues.len(), &[], context.broker)?;
         }
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, &self.routes, routed, context)?;
+        // Only now is it known by how much the actions of rules enlarge their copies.
+        if !routed.copies().is_empty()
+            && let Err(error) =
+                check_fan_out(&record, routed.queues().len(), routed.copies(), context.broker)
+        {
+            if let Some(ticket) = screening.ticket {
+                context.broker.track(ticket, 0, None);
+            }
+            return Err(error.into());
+        }
         let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if let Some(more) = by_levels {
             targets.extend(more);
@@ -159,13 +169,13 @@ impl Publisher {
         Ok(())
     }
 
-    /// Enqueues a message and the copies that the rules of topics have made, with one confirm.
+    /// Enqueues a message and the copies that the rules of topics ask for, with one confirm.
     #[cold]
     fn enqueue_with_copies<B: Broker, H: PublishHooks>(
         &mut self,
         message: &Message<'_>,
         record: &NewRecord<'_>,
-        (targets, copies): (&[QueueId], &[RuleCopy]),
+        (targets, copies): (&[QueueId], &[PlannedCopy]),
         screening: Screening,
         context: &mut PublishContext<'_, B, H>,
     ) {
@@ -179,7 +189,7 @@ impl Publisher {
             let staged = Staged::Routed { targets, mandatory, only_delayed: false, screening };
             return context.hooks.stage(record, staged);
         }
-        let bytes = fan_out_bytes(record, targets.len(), copies);
+        let bytes = fan_out_bytes(record, context.broker.sections(), targets.len(), copies);
         context.client.budget.spend_on_copies(all.len(), bytes / all.len(), context.broker);
         let mut confirm = self.confirms.as_mut().map(|confirms| {
             context.client.unconfirmed += 1;
@@ -360,10 +370,11 @@ fn route<B: Broker, H: PublishHooks>(
     let input = || RuleInput::new(record, context.broker.sections(), context.now);
     // A refusal must come before a stateful exchange keeps the message or its key.
     if let Some(vhost) = access.vhost()
-        && check_fan_out(record, vhost.n_queues() + vhost.n_bindings(), context.broker).is_err()
+        && check_fan_out(record, vhost.n_queues() + vhost.n_bindings(), &[], context.broker)
+            .is_err()
         && vhost.route_with(&name, &routable, input, |_| RouteDecision::Route, routed)
     {
-        check_fan_out(record, routed.queues().len() + routed.copies().len(), context.broker)?;
+        check_fan_out(record, routed.queues().len(), routed.copies(), context.broker)?;
     }
     let (dependencies, is_tailed) = match access.vhost() {
         Some(vhost) if vhost.route_with(&name, &routable, input, pass, routed) => (
@@ -424,25 +435,26 @@ pub fn route_deferred_at<B: Broker>(
     screening
 }
 
-/// Publishes the copies of a message that the rules of topics have made. Each answers `confirm`.
+/// Makes and publishes the copies of a message that rules ask for. Each answers `confirm`.
 #[doc(hidden)]
 pub fn publish_copies<B: Broker>(
     broker: &mut B,
     record: &NewRecord<'_>,
-    copies: &[RuleCopy],
+    copies: &[PlannedCopy],
     confirm: Option<(ChannelKey, u64)>,
 ) {
     if copies.is_empty() {
         return;
     }
     let sections = SectionsBuf::from(broker.sections());
-    for copy in copies {
+    for planned in copies {
+        let copy = planned.make(record, sections.view());
         if sections.view().is_admitted() {
             broker.set_sections(copy.sections.view().admitted().view());
         } else {
             broker.set_sections(copy.sections.view());
         }
-        broker.publish(copy.queue, &copy.record(record), confirm);
+        broker.publish(planned.queue, &copy.record(record), confirm);
     }
     broker.set_sections(sections.view());
 }

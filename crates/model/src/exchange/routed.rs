@@ -2,7 +2,7 @@
 //! space is warm.
 
 use super::hash;
-use super::rules::RuleCopy;
+use super::rules::PlannedCopy;
 use super::targets::Target;
 use super::topic::TopicScratch;
 use crate::ids::QueueId;
@@ -48,7 +48,7 @@ pub struct Routed {
     random: u64,
     pub(crate) targets: Vec<Target>,
     pub(crate) topic: TopicScratch,
-    pub(crate) copies: Vec<RuleCopy>,
+    pub(crate) copies: Vec<PlannedCopy>,
     /// For each copy the slot of its queue, unless it is a dead letter.
     pub(crate) copy_slots: Vec<Option<u32>>,
     /// Whether the message has passed an exchange with rules.
@@ -89,12 +89,12 @@ impl Routed {
         &self.queues
     }
 
-    /// Returns the changed copies that the rules of topics have made. They are stored in addition
+    /// Returns the changed copies that the rules of topics ask for. They are stored in addition
     /// to the message in [`Self::queues`], and a queue may get several.
     #[doc(hidden)]
     #[inline]
     #[must_use]
-    pub fn copies(&self) -> &[RuleCopy] {
+    pub fn copies(&self) -> &[PlannedCopy] {
         &self.copies
     }
 
@@ -132,7 +132,7 @@ impl Routed {
         self.n_backing += 1;
     }
 
-    pub(crate) fn add_copy(&mut self, copy: RuleCopy, slot: Option<u32>) {
+    pub(crate) fn add_copy(&mut self, copy: PlannedCopy, slot: Option<u32>) {
         self.copies.push(copy);
         self.copy_slots.push(slot);
     }

@@ -8,6 +8,7 @@
 mod candidates;
 mod copy;
 mod index;
+mod planned;
 mod reader;
 mod time;
 
@@ -16,9 +17,12 @@ use crate::record::{NewRecord, Record};
 use crate::time::Timestamp;
 use leveret_codec::{Table, Value};
 use leveret_expression::{Action, Condition, Field, Name, Value as Operand};
+use std::sync::Arc;
 
 pub use copy::{Expiry, RuleCopy};
 pub(crate) use index::{Matched, RuleIndex};
+pub(crate) use planned::Change;
+pub use planned::PlannedCopy;
 pub(crate) use reader::PropertyReader;
 pub use reader::{RuleMessage, RuleReader};
 #[doc(hidden)]
@@ -140,7 +144,7 @@ pub struct RuleInput<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Compiled {
     test: Test,
-    action: Option<Action>,
+    action: Option<Arc<Action>>,
     is_sql: bool,
 }
 
@@ -226,7 +230,7 @@ impl Rule {
         let action = action.filter(|action| action.fields().next().is_some());
         let name_field = Field::Application(Name::any_case(RULE_NAME));
         let action = action.map(|own| own.starting_with(name_field, Operand::Text(&self.name)));
-        Ok(Compiled { test, action, is_sql: self.is_sql() })
+        Ok(Compiled { test, action: action.map(Arc::new), is_sql: self.is_sql() })
     }
 }
 

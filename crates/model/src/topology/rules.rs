@@ -6,7 +6,7 @@ use crate::annotation::Reason;
 use crate::command::{BindingSpec, Destination};
 use crate::error::BrokerError;
 use crate::exchange::rules::{
-    DEAD_LETTER_FAULTS, FAULT_REASON, Matched, NO_SESSION_REASON, Rule, RuleCopy, RuleIndex,
+    DEAD_LETTER_FAULTS, FAULT_REASON, Matched, NO_SESSION_REASON, PlannedCopy, Rule, RuleIndex,
     RuleInput, RuleReader,
 };
 use crate::exchange::targets::Target;
@@ -57,7 +57,7 @@ impl Vhost {
         rule.and_then(|rule| index.check_room(&rule, target)).map_err(check::invalid)
     }
 
-    /// Evaluates the rules of a topic, and returns whether they have made any copies.
+    /// Evaluates the rules of a topic, and returns whether they ask for any copies.
     #[cold]
     pub(super) fn apply_rules(
         &self,
@@ -75,16 +75,16 @@ impl Vhost {
         faults.retain(|target, _| !self.is_closed_queue(*target));
         out.targets = targets;
         let n_before = out.copies.len();
-        for (target, mut copy) in copies {
+        for (target, change) in copies {
             if let Some(queue) = self.live_queue(target.slot()) {
-                copy.queue = queue;
+                let copy = PlannedCopy::changed(queue, change, self.rule_reader);
                 out.add_copy(copy, Some(target.slot()));
             }
         }
         for (target, description) in faults {
             let reason = Reason::new(FAULT_REASON.as_bytes(), description.as_bytes());
             if let Some(queue) = self.queue_for_faults(target) {
-                out.add_copy(RuleCopy::dead_letter(queue, input, &reason), None);
+                out.add_copy(PlannedCopy::dead_letter(queue, reason), None);
             }
         }
         out.copies.len() > n_before
@@ -102,12 +102,9 @@ impl Vhost {
         let reason = || Reason::new(NO_SESSION_REASON.as_bytes(), NO_SESSION_TEXT.as_bytes());
         for (slot, copy) in out.copy_slots.iter().zip(&mut out.copies) {
             if let Some(queue) = slot.and_then(|slot| letters_of(&self.queues.at(slot)?.meta))
-                && session::id_of(&copy.properties).is_none()
+                && copy.lacks_session()
             {
-                let properties = &copy.properties[..];
-                let sections = copy.sections.view();
-                let changed = RuleInput { properties, sections, body: &[], now: input.now };
-                *copy = RuleCopy::dead_letter(queue, &changed, &reason());
+                copy.divert(queue, reason());
             }
         }
         for at in (0..out.slots().len()).rev() {
@@ -116,7 +113,7 @@ impl Vhost {
             out.depends_on_more_than_keys();
             if session::id_of(input.properties).is_none() {
                 out.remove_queue(at);
-                out.add_copy(RuleCopy::dead_letter(queue, input, &reason()), None);
+                out.add_copy(PlannedCopy::dead_letter(queue, reason()), None);
             }
         }
     }

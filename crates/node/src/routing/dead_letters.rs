@@ -336,18 +336,11 @@ impl DeadLetterRouter {
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        let mut recipients = targets.recipients(None);
-        for (cell, confirm) in &mut recipients {
-            let letter = Letter { target: Some(cell.id), ..letter };
-            *confirm = Some(self.state.letters().send(letter, targets.n_publishes_to(cell.id)));
-        }
-        self.router.copier.publish_to(
-            recipients,
-            targets,
-            message,
-            letter.retry_policy.attempt(),
-            turn,
-        );
+        let confirm_for = |target, n_publishes| {
+            Some(self.state.letters().send(Letter { target: Some(target), ..letter }, n_publishes))
+        };
+        let attempt = letter.retry_policy.attempt();
+        self.router.copier.publish_to(targets, message, attempt, confirm_for, turn);
     }
 
     /// Publishes a letter with one outcome for all its targets, of which there may be none.
@@ -384,7 +377,7 @@ impl DeadLetterRouter {
         let attempt = letter.retry_policy.attempt();
         let confirm = self.state.letters().send(letter, screening.n_answers(n));
         let confirm = self.router.tracked_confirm(screening, n, Some(confirm), turn);
-        self.router.copier.publish_to(targets.recipients(confirm), targets, message, attempt, turn);
+        self.router.copier.publish_to(targets, message, attempt, |_, _| confirm, turn);
     }
 
     /// Returns whether a letter's queue has outlived the epoch in which the letter was sent. A

@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
-use leveret_engine::{Block, ConfirmRun, PublishBatch};
+use leveret_engine::{Block, ConfirmRun, PublishBatch, QueueId};
 use leveret_frontend::memory::untracked_bytes;
 use smallvec::SmallVec;
 
 use super::{InternalMessage, RETRY_MS, Targets};
 use crate::proxy::OriginProxy;
 use crate::state::{AT_ONCE, FanOut, LetterRoom, NodeState, QueueCell, Recipient, Timer, Turn};
-
-pub(super) type Recipients = SmallVec<[Recipient; 2]>;
 
 /// Publishes the copies of the node's own messages.
 pub(crate) struct Copier {
@@ -25,34 +23,30 @@ impl Copier {
         Self { state: Arc::clone(state), origin: Arc::clone(origin) }
     }
 
-    /// Publishes a message to some of its targets.
+    /// Publishes a message to its targets. `confirm_for` gets each queue and the number of
+    /// publishes to it, and returns the confirm that each of those answers.
     pub(super) fn publish_to(
         &self,
-        recipients: Recipients,
         targets: Targets,
         message: &InternalMessage<'_>,
         attempt: Attempt,
+        confirm_for: impl FnMut(QueueId, usize) -> Option<ConfirmRun>,
         turn: &mut Turn<'_>,
     ) {
         let InternalMessage { block, id, .. } = *message;
-        let n_copies = recipients.iter().map(|(cell, _)| targets.n_publishes_to(cell.id)).sum();
         let line = self.state.fan_outs();
-        let must_wait = LetterRoom(&self.state).needs_steps(block, n_copies)
-            || recipients.iter().any(|(cell, _)| line.has_copy_for(cell.id));
-        if must_wait && targets.may_wait {
-            let recipients = recipients.into_iter().collect();
-            line.push(FanOut {
-                block: block.clone(),
-                id,
-                copies: targets.copies,
-                attempt,
-                recipients,
-            });
+        let room = LetterRoom(&self.state);
+        let must_wait = targets.may_wait
+            && (room.needs_steps(targets.n_publishes(), targets.bytes(block))
+                || targets.cells.iter().any(|cell| line.has_copy_for(cell.id)));
+        let recipients = targets.into_recipients(confirm_for);
+        if must_wait {
+            let recipients = recipients.into_vec().into();
+            line.push(FanOut { block: block.clone(), id, attempt, recipients });
             return self.state.timers().arm(Timer::FanOuts, &line.armed, Some(AT_ONCE));
         }
-        for (cell, confirm) in recipients {
-            let blocks = copies_of(block, id, targets.copies.get(&cell.id));
-            self.publish_each(&cell, blocks, confirm, attempt, turn);
+        for to in &recipients {
+            self.publish(&to.cell, block_for(to, block, id), to.confirm, attempt, turn);
         }
     }
 
@@ -62,17 +56,16 @@ impl Copier {
         line.armed.reset();
         let mut bytes = 0;
         while self.may_copy_more(bytes)
-            && let Some(mut fan_out) = line.take()
+            && let Some(fan_out) = line.take()
         {
             let mut n_served = 0;
             while self.may_copy_more(bytes)
-                && let Some((cell, confirm)) = fan_out.recipients.get(n_served)
+                && let Some(to) = fan_out.recipients.get(n_served)
             {
                 n_served += 1;
-                let rule_copies = fan_out.copies.remove(&cell.id);
-                let blocks = copies_of(&fan_out.block, fan_out.id, rule_copies.as_ref());
-                bytes += blocks.len() * fan_out.block.byte_len();
-                self.publish_each(cell, blocks, *confirm, fan_out.attempt, turn);
+                let block = block_for(to, &fan_out.block, fan_out.id);
+                bytes += block.byte_len();
+                self.publish(&to.cell, block, to.confirm, fan_out.attempt, turn);
             }
             // A source must learn of a refusal before its next letter may leave.
             self.state.finish(turn);
@@ -84,21 +77,18 @@ impl Copier {
         }
     }
 
-    /// Publishes blocks of one record to a queue, which answers `confirm` for each.
-    pub(super) fn publish_each(
+    /// Publishes a block of one record to a queue.
+    pub(super) fn publish(
         &self,
         cell: &Arc<QueueCell>,
-        blocks: impl Iterator<Item = Block>,
+        block: Block,
         confirm: Option<ConfirmRun>,
         attempt: Attempt,
         turn: &mut Turn<'_>,
     ) {
-        for block in blocks {
-            self.state.journal().pressure().note_published(untracked_bytes(&block));
-            let confirms = SmallVec::from_iter(confirm);
-            let incoming = PublishBatch { block, confirms };
-            self.origin.publish(cell, None, incoming, attempt, turn);
-        }
+        self.state.journal().pressure().note_published(untracked_bytes(&block));
+        let incoming = PublishBatch { block, confirms: SmallVec::from_iter(confirm) };
+        self.origin.publish(cell, None, incoming, attempt, turn);
     }
 
     /// Returns whether a step that has copied `bytes` may go on.
@@ -109,15 +99,11 @@ impl Copier {
     }
 }
 
-/// Returns the blocks to publish to one queue, each with one record.
-fn copies_of<'a>(
-    block: &'a Block,
-    id: Option<SendId>,
-    rule_copies: Option<&'a Vec<Block>>,
-) -> impl ExactSizeIterator<Item = Block> {
-    let blocks = rule_copies.map_or_else(|| std::slice::from_ref(block), Vec::as_slice);
-    blocks.iter().enumerate().map(move |(n, block)| match id {
-        Some(id) => block.with_send_id(id.of_copy(n as u64)),
-        None => block.clone(),
-    })
+/// Returns what a recipient gets of the message in `block`.
+fn block_for(to: &Recipient, block: &Block, id: Option<SendId>) -> Block {
+    let changed = to.copy.as_ref().map(|copy| copy.block(&block.record(0)));
+    match id {
+        Some(id) => changed.as_ref().unwrap_or(block).with_send_id(id.of_copy(to.number)),
+        None => changed.unwrap_or_else(|| block.clone()),
+    }
 }

@@ -4,10 +4,11 @@
 //! message waits here once, with the list of its queues. Its confirms are merely late, like those
 //! of another node, so its source needs no knowledge of the steps.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use leveret_engine::exchange::rules::PlannedCopy;
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
 use leveret_engine::{Block, ConfirmRun, QueueId};
@@ -17,17 +18,20 @@ use super::ids::IdMap;
 use super::queues::QueueCell;
 use super::timers::Armed;
 
-/// A queue that gets a message, with the confirm that it answers.
-pub(crate) type Recipient = (Arc<QueueCell>, Option<ConfirmRun>);
-
-/// All that a queue gets in place of a message, if the rules of a topic made copies for it.
-pub(crate) type RuleCopies = BTreeMap<QueueId, Vec<Block>>;
+/// One publish of a message to a queue. The rules of a topic can ask for several to one queue.
+pub(crate) struct Recipient {
+    pub(crate) cell: Arc<QueueCell>,
+    pub(crate) confirm: Option<ConfirmRun>,
+    /// The number of earlier publishes to this queue.
+    pub(crate) number: u64,
+    /// What the queue gets in place of the message.
+    pub(crate) copy: Option<Box<PlannedCopy>>,
+}
 
 /// A message that some of its queues still lack.
 pub(crate) struct FanOut {
     pub(crate) block: Block,
     pub(crate) id: Option<SendId>,
-    pub(crate) copies: RuleCopies,
     pub(crate) attempt: Attempt,
     pub(crate) recipients: VecDeque<Recipient>,
 }
@@ -53,7 +57,7 @@ struct Inner {
 impl FanOutLine {
     pub(crate) fn push(&self, fan_out: FanOut) {
         let mut inner = self.inner.lock();
-        for (cell, _) in &fan_out.recipients {
+        for Recipient { cell, .. } in &fan_out.recipients {
             *inner.by_queue.entry(cell.id).or_default() += 1;
         }
         self.n_recipients.fetch_add(fan_out.recipients.len(), Ordering::AcqRel);
@@ -68,7 +72,7 @@ impl FanOutLine {
     /// Removes the first `n_served` recipients of a fan-out. With any left, it is the oldest again.
     pub(crate) fn put_back(&self, mut fan_out: FanOut, n_served: usize) {
         let mut inner = self.inner.lock();
-        for (cell, _) in fan_out.recipients.drain(..n_served) {
+        for Recipient { cell, .. } in fan_out.recipients.drain(..n_served) {
             let Some(n) = inner.by_queue.get_mut(&cell.id) else { unreachable!("it is counted") };
             *n -= 1;
             if *n == 0 {

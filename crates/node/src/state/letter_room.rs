@@ -3,7 +3,7 @@
 //! A queue's own limits count each letter once. Its copies count like a publisher's, and while the
 //! node has no room for them, further letters stay parked in their queue.
 
-use leveret_engine::{Block, Queue, QueueId, QueueMeta, Topology};
+use leveret_engine::{Queue, QueueId, QueueMeta, Topology};
 use leveret_frontend::memory::MemoryUse;
 
 use super::{NodeState, Service};
@@ -53,16 +53,15 @@ impl LetterRoom<'_> {
             || memory.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
     }
 
-    /// Returns whether the copies of a message are made in steps.
-    pub(crate) fn needs_steps(self, block: &Block, n_copies: usize) -> bool {
-        self.exceeds_step(block, n_copies)
+    /// Returns whether the copies of a message, which take `bytes` in all, are made in steps.
+    pub(crate) fn needs_steps(self, n_copies: usize, bytes: usize) -> bool {
+        self.exceeds_step(n_copies, bytes)
             || n_copies > NARROW_MAX && self.0.journal().pressure().stops_all()
     }
 
     /// Returns whether they are too large to be made at once even by an idle node.
-    pub(crate) fn exceeds_step(self, block: &Block, n_copies: usize) -> bool {
-        n_copies > NARROW_MAX
-            && n_copies * block.byte_len() > self.0.memory().limits().total / COPIES_SHARE
+    pub(crate) fn exceeds_step(self, n_copies: usize, bytes: usize) -> bool {
+        n_copies > NARROW_MAX && bytes > self.0.memory().limits().total / COPIES_SHARE
     }
 
     /// Returns whether a letter must stay with its source, which can page it out, instead of

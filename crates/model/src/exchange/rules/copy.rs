@@ -1,19 +1,13 @@
 //! The copy of a message that a rule makes.
 
-use super::RuleInput;
 use crate::annotation::Reason;
-use crate::block::Block;
-use crate::ids::QueueId;
-use crate::record::hops::Hops;
-use crate::record::sections::SectionsBuf;
-use crate::record::{NewRecord, Record};
+use crate::record::NewRecord;
+use crate::record::sections::{Sections, SectionsBuf};
 use crate::time::Timestamp;
 
-/// A changed copy of a routed message, for one queue.
+/// A changed copy of a routed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleCopy {
-    /// The queue.
-    pub queue: QueueId,
     /// The encoded properties.
     pub properties: Vec<u8>,
     /// The extension sections.
@@ -45,21 +39,9 @@ impl RuleCopy {
         NewRecord { properties: &self.properties, expires_at, ..*original }
     }
 
-    /// Returns a block with the copy of a stored message.
-    #[must_use]
-    pub fn block(&self, original: &Record<'_>) -> Block {
-        let mut block = Block::new();
-        let sections = Hops::of(original.sections()).before(self.sections.view());
-        block.push_with(&self.record(&original.to_new()), sections.view());
-        if original.cc_spent() {
-            block.mark_cc_spent(0);
-        }
-        block
-    }
-
     /// Returns the dead letter of a message that cannot enter its queue.
-    pub(crate) fn dead_letter(queue: QueueId, input: &RuleInput<'_>, reason: &Reason) -> Self {
-        let properties = reason.write_into(input.properties);
-        Self { queue, properties, sections: input.sections.carried().into(), expiry: Expiry::Never }
+    pub(super) fn dead(properties: &[u8], sections: Sections<'_>, reason: &Reason) -> Self {
+        let properties = reason.write_into(properties);
+        Self { properties, sections: sections.carried().into(), expiry: Expiry::Never }
     }
 }

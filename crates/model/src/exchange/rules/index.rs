@@ -2,7 +2,7 @@
 
 use super::candidates::Candidates;
 use super::{
-    Compiled, RULES_PER_TOPIC_MAX, Rule, RuleCopy, RuleMessage, SQL_RULES_PER_TOPIC_MAX,
+    Change, Compiled, RULES_PER_TOPIC_MAX, Rule, RuleMessage, SQL_RULES_PER_TOPIC_MAX,
     SUBSCRIPTIONS_PER_TOPIC_MAX, Test,
 };
 use crate::exchange::targets::{Target, TargetSet};
@@ -42,7 +42,7 @@ struct Entry {
 /// The results of a topic's rules, apart from the destinations of the unchanged message.
 #[derive(Debug, Default)]
 pub(crate) struct Matched {
-    pub(crate) copies: Vec<(Target, RuleCopy)>,
+    pub(crate) copies: Vec<(Target, Change)>,
     /// The destinations that miss a message because a rule has failed, with the reason.
     pub(crate) faults: BTreeMap<Target, String>,
 }
@@ -141,8 +141,8 @@ impl RuleIndex {
             match (is_match, &entry.rule.action) {
                 (Ok(false), _) => {}
                 (Ok(true), None) => targets.push(entry.target),
-                (Ok(true), Some(action)) => match act(action, message, context()) {
-                    Ok(copy) => matched.copies.push((entry.target, copy)),
+                (Ok(true), Some(action)) => match Change::try_on(message, action, context()) {
+                    Ok(change) => matched.copies.push((entry.target, change)),
                     Err(fault) => _ = matched.faults.insert(entry.target, entry.explain(fault)),
                 },
                 (Err(fault), None) => _ = undecided.insert(entry.target, entry.explain(fault)),
@@ -170,15 +170,11 @@ impl Entry {
 
     fn bytes(&self) -> u64 {
         let test = self.condition().map_or(0, Condition::size_bytes);
-        let action = self.rule.action.as_ref().map_or(0, Action::size_bytes);
+        let action = self.rule.action.as_deref().map_or(0, Action::size_bytes);
         (size_of::<Self>() + self.name.len() + test + action) as u64
     }
 
     fn explain(&self, fault: Fault) -> String {
         format!("The rule '{}' has failed: {fault}.", self.name)
     }
-}
-
-fn act(action: &Action, message: &dyn RuleMessage, context: Context) -> Result<RuleCopy, Fault> {
-    message.copy_with(&action.evaluate(message, context)?)
 }

@@ -15,7 +15,7 @@ pub trait RuleReader: Debug + Sync + RefUnwindSafe {
 
 /// A decoded message.
 pub trait RuleMessage: Message {
-    /// Returns a copy with the changes of an action. The caller sets its queue.
+    /// Returns a copy with the changes of an action.
     ///
     /// # Errors
     /// A value does not fit its field.

@@ -230,6 +230,28 @@ fn large_dead_letters_go_in_steps() {
     }
 }
 
+/// Declares the topic `x`, and a queue with [`N_WIDE`] rules that have this action.
+fn with_actions(broker: &Standalone, action: &str) -> QueueId {
+    broker.node.set_memory_limits(SMALL);
+    broker.apply(exchange("x", "x-service-bus-topic", &[]));
+    let queue = broker.queue("s", &[]);
+    for n in 0..N_WIDE {
+        let Command::Bind(mut spec) = bind("x", "s") else { unreachable!() };
+        spec.key = n.to_string().as_bytes().into();
+        spec.arguments = table(&[("x-sql-action", text(action))]);
+        broker.apply(Command::Bind(spec));
+    }
+    queue
+}
+
+#[test]
+fn copies_that_rules_make_of_a_large_dead_letter_go_in_steps() {
+    let broker = Standalone::new();
+    let queue = with_actions(&broker, "SET a = 1");
+    reject_large(&broker, 2, 1_000_000);
+    assert_steps(broker, &[queue], 2 * N_WIDE as u64);
+}
+
 #[test]
 fn small_dead_letters_that_pass_another_exchange_wait_for_room() {
     let mut broker = Standalone::new();

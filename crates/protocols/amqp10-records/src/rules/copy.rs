@@ -9,7 +9,6 @@ use leveret_amqp10::{
 };
 use leveret_codec::{Properties, PropertiesWriter, TableWriter};
 use leveret_expression::{Change, Fault, Field, OwnedValue, Value as Operand};
-use leveret_model::QueueId;
 use leveret_model::exchange::rules::{Expiry, RuleCopy};
 use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
 use std::borrow::Cow;
@@ -17,7 +16,7 @@ use std::borrow::Cow;
 /// The annotations that a delivery gets from the record's address.
 const ROUTE_ANNOTATIONS: [&str; 2] = ["x-exchange", "x-routing-key"];
 
-/// Applies the changes of an action. The caller sets the queue.
+/// Applies the changes of an action.
 pub(super) fn of_changes(message: &Fields<'_>, changes: &[Change<'_>]) -> Result<RuleCopy, Fault> {
     let mut encoded = Vec::new();
     let ttl_ms = put_changed_head(&mut encoded, &message.head, changes)?;
@@ -42,7 +41,6 @@ pub(super) fn of_changes(message: &Fields<'_>, changes: &[Change<'_>]) -> Result
         None => Expiry::Never,
     };
     Ok(RuleCopy {
-        queue: QueueId::default(),
         properties: merge_properties(input.properties, converted.properties, changes)?,
         sections: SectionsBuf::new(&sections).map_err(|_| Fault::TooLong)?,
         expiry,

@@ -9,6 +9,7 @@ use leveret_model::exchange::rules::{
     Correlation, FAULT_REASON, Filter, Rule, RuleCopy, RuleInput, Sql, TYPE,
 };
 use leveret_model::record::sections::{SectionKind, Sections};
+use leveret_model::record::{Body, NewRecord};
 use leveret_model::topology::default_commands;
 use leveret_model::topology::route_test::RouteTest;
 use leveret_model::{
@@ -129,6 +130,20 @@ fn publish(topology: &Topology, (properties, sections): &(Vec<u8>, Vec<u8>)) -> 
     routed
 }
 
+/// Makes the copies of a message that was [published](publish).
+fn make_copies(routed: &Routed, (properties, sections): &(Vec<u8>, Vec<u8>)) -> Vec<RuleCopy> {
+    let record = NewRecord {
+        address: b"\x01t\x00",
+        properties,
+        persistent: false,
+        priority: 0,
+        expires_at: None,
+        body: Body::Inline(b"body"),
+    };
+    let sections = Sections::parse(sections).unwrap();
+    routed.copies().iter().map(|copy| copy.make(&record, sections)).collect()
+}
+
 fn delivered(copy: &RuleCopy) -> Vec<u8> {
     let section = copy.sections.view().get(SectionKind(amqp::SECTION_KIND)).map(|it| it.content);
     let stored =
@@ -168,6 +183,7 @@ fn each_action_changes_its_own_copy_in_both_forms() {
     let routed = publish(&topology, &order("order", 5));
     let ([queue], [a, b]) = (routed.queues(), routed.copies()) else { panic!("{routed:?}") };
     assert_eq!([a.queue, b.queue], [*queue; 2]);
+    let [a, b] = &make_copies(&routed, &order("order", 5))[..] else { unreachable!() };
     assert_eq!(headers(a).get("Amount"), Some(&Value::Int(6)));
     assert_eq!(headers(b).get("Amount"), None);
     assert_eq!(Properties::new(&b.properties).app_id(), Some(&b"g"[..]));
@@ -191,8 +207,10 @@ fn action_keeps_what_only_amqp_0_9_1_can_express() {
     let sent = table(&[("n", Value::Byte(1)), ("nested", nested.clone())]).to_bytes();
     let writer = PropertiesWriter { headers: Some(&sent), type_: Some(b"t"), ..Default::default() };
     let properties = writer.to_bytes().unwrap();
-    let routed = publish(&topology, &(properties.clone(), Vec::new()));
-    let ([], [copy]) = (routed.queues(), routed.copies()) else { panic!("{routed:?}") };
+    let message = (properties.clone(), Vec::new());
+    let routed = publish(&topology, &message);
+    let copies = make_copies(&routed, &message);
+    let ([], [copy]) = (routed.queues(), &copies[..]) else { panic!("{routed:?}") };
     let wanted = [
         ("n", Value::Byte(1)),
         ("nested", nested),
@@ -219,6 +237,7 @@ fn failed_rule_dead_letters_unless_the_message_arrives_or_that_is_off() {
     let routed = publish(&topology, &order("other", 0));
     let ([], [letter]) = (routed.queues(), routed.copies()) else { panic!("{routed:?}") };
     assert_eq!(letter.queue, topology.queue("/", "dead").unwrap().id);
+    let letter = &make_copies(&routed, &order("other", 0))[0];
     assert_eq!(headers(letter).get("x-dead-letter-reason"), Some(&FAULT_REASON.into()));
     let routed = publish(&topology, &order("wanted", 0));
     assert_eq!((routed.queues().len(), routed.copies().len()), (1, 0));
@@ -227,7 +246,7 @@ fn failed_rule_dead_letters_unless_the_message_arrives_or_that_is_off() {
     let mut arguments = queue.arguments.clone();
     arguments.insert("x-dead-letter-filter-errors", Value::Bool(false));
     run(&mut topology, ArgumentsSpec::of_queue(&queue, arguments));
-    assert_eq!(publish(&topology, &order("other", 0)).copies(), []);
+    assert!(publish(&topology, &order("other", 0)).copies().is_empty());
 }
 
 #[test]
@@ -270,7 +289,8 @@ fn message_without_a_session_goes_to_the_dead_letters_of_a_session_subscription(
     assert_eq!(routed.queues(), [plain]);
     assert_eq!(Vec::from_iter(routed.copies().iter().map(|it| it.queue)), [sessions, dead, dead]);
     let reason = Value::from("Session id is null");
-    assert_eq!(headers(&routed.copies()[2]).get("x-dead-letter-reason"), Some(&reason));
+    let copies = make_copies(&routed, &order("", 0));
+    assert_eq!(headers(&copies[2]).get("x-dead-letter-reason"), Some(&reason));
 }
 
 #[test]
@@ -287,7 +307,8 @@ fn copy_has_the_name_of_its_rule_unless_the_action_replaces_it() {
         bind("s", "urgent", Filter::True, Some("SET RuleName = rulename + '-' + amount")),
     ]);
     let routed = publish(&topology, &order("order", 5));
-    let names = routed.copies().iter().map(|copy| headers(copy).get("RuleName").cloned());
+    let copies = make_copies(&routed, &order("order", 5));
+    let names = copies.iter().map(|copy| headers(copy).get("RuleName").cloned());
     assert_eq!(Vec::from_iter(names), [Some("large".into()), Some("urgent-5".into())]);
 }
 

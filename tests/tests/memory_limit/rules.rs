@@ -1,0 +1,52 @@
+//! Tests of the copies that the rules of a Service Bus topic make.
+
+use leveret_tests::codec::{PropertiesWriter, TableWriter};
+use leveret_tests::{Client, Outgoing};
+use serde_json::json;
+
+use super::nodes::Nodes;
+use super::{SMALL_LIMIT, await_lengths};
+
+const N_RULES: usize = 2000;
+
+/// Declares the topic `t`, and the queue `s` with [`N_RULES`] rules that have this action.
+fn declare_rules(nodes: &Nodes, action: &str) {
+    let rule = |n: usize| {
+        json!({
+            "vhost": "/",
+            "source": "t",
+            "destination": "s",
+            "destination_type": "queue",
+            "routing_key": n.to_string(),
+            "arguments": {"x-sql-action": action},
+        })
+    };
+    let all = json!({
+        "exchanges": [{"vhost": "/", "name": "t", "type": "x-service-bus-topic", "durable": true}],
+        "queues": [{"vhost": "/", "name": "s", "durable": true}],
+        "bindings": Vec::from_iter((0..N_RULES).map(rule)),
+    });
+    assert_eq!(nodes.http().request("POST", "/api/definitions", &all.to_string()).0, 204);
+}
+
+/// Returns a message for the topic whose header `note` has `len` bytes.
+fn with_note(len: usize) -> Outgoing {
+    let mut headers = Vec::new();
+    TableWriter::new(&mut headers).string("note", "n".repeat(len));
+    let properties = PropertiesWriter { headers: Some(&headers), ..PropertiesWriter::default() };
+    Outgoing::new("t", "", Vec::new()).with(&properties)
+}
+
+#[test]
+fn message_whose_changed_copies_exceed_the_memory_is_refused() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    declare_rules(&nodes, "SET a = note; SET b = note; SET c = note");
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    client.publish_confirmed(1, &with_note(10));
+    // Unchanged copies of this one would fit.
+    client.publish(1, &with_note(20_000));
+    assert!(client.closed().text.contains("in each of 2000 queues"));
+    await_lengths(&mut Client::connect(nodes.brokers()[0]), &["s".to_owned()], N_RULES as u32);
+    nodes.check_peaks();
+}
