@@ -90,6 +90,24 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
     }
 }
 
+/// The times of a committed entry.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct EntryTimes {
+    /// The proposer's time, which is the same on all nodes and may be long past. It dates records.
+    pub proposed_at: Timestamp,
+    /// This node's time, from which TTLs, leases and timers count.
+    pub now: Timestamp,
+}
+
+impl EntryTimes {
+    /// Returns the times of an entry that is applied as it is proposed.
+    #[must_use]
+    pub fn at_once(now: Timestamp) -> Self {
+        Self { proposed_at: now, now }
+    }
+}
+
 /// The deterministic state machine that Raft drives.
 ///
 /// # Contract
@@ -113,7 +131,7 @@ pub trait StateMachine: Send + Sync {
     fn snapshot(&self) -> StateSnapshot;
 
     /// Replaces the durable state with a snapshot, on a node that has fallen behind the compacted
-    /// log. `now` is the timestamp of the last applied entry.
+    /// log. `now` is this node's time.
     fn restore(&self, state: &StateSnapshot, now: Timestamp);
 
     /// Like [`StateMachine::restore`], but verifies the result.
@@ -145,9 +163,9 @@ pub trait StateMachine: Send + Sync {
     /// [`StateMachine::apply`] for any command. The default panics, which stops the node, instead
     /// of skipping a committed command.
     #[doc(hidden)]
-    fn apply_command(&self, command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult {
+    fn apply_command(&self, command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult {
         match command.clone().into_legacy() {
-            Ok(entry) => self.apply(&entry, from, now),
+            Ok(entry) => self.apply(&entry, from, times.proposed_at),
             Err(error) => panic!("this state machine cannot apply a committed command: {error}"),
         }
     }

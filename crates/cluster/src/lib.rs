@@ -53,6 +53,7 @@ pub use consensus::{
 };
 #[doc(hidden)]
 pub use consensus::{
-    DurableState, Interest, LogCommand, SnapshotCommands, command_bytes, trim_salvaged_log,
+    DurableState, EntryTimes, Interest, LogCommand, SnapshotCommands, command_bytes,
+    trim_salvaged_log,
 };
 pub use renamed::root::*;

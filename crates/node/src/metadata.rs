@@ -22,8 +22,8 @@ use leveret_cluster::metadata::{
 };
 use leveret_cluster::rare::Rare;
 use leveret_cluster::{
-    ApplyResult, DurableState, LogCommand, MetadataEntry, SnapshotCommands, StateMachine,
-    StateSnapshot, TopologyOutcome,
+    ApplyResult, DurableState, EntryTimes, LogCommand, MetadataEntry, SnapshotCommands,
+    StateMachine, StateSnapshot, TopologyOutcome,
 };
 use leveret_engine::command::Outcome;
 use leveret_engine::timeline::Note;
@@ -112,28 +112,31 @@ impl StateMachine for MetadataApplier {
             // Other clients use the topology between the steps.
             let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
             let mut delete_some = || {
-                let outcome = self.change(command, CommandSource::Local, now, step);
+                let outcome =
+                    self.change(command, CommandSource::Local, EntryTimes::at_once(now), step);
                 outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
             };
             if delete_some() {
                 self.state.run_blocking(&mut || while delete_some() {});
             }
         }
-        let mut outcome = self.change(command, CommandSource::Local, now, |topology| {
-            if let Some(basic) = command.basic()
-                && self.mirroring.deletes_converting(basic, topology)
-            {
-                return None;
-            }
-            let submitted = topology.submit_command(command).transpose()?;
-            let repeats = |basic| is_recent(basic) && topology.is_durable_change(basic);
-            (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)
-        })?;
+        let mut outcome =
+            self.change(command, CommandSource::Local, EntryTimes::at_once(now), |topology| {
+                if let Some(basic) = command.basic()
+                    && self.mirroring.deletes_converting(basic, topology)
+                {
+                    return None;
+                }
+                let submitted = topology.submit_command(command).transpose()?;
+                let repeats = |basic| is_recent(basic) && topology.is_durable_change(basic);
+                (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)
+            })?;
         outcome.next.append(&mut follow_ups);
         Some(outcome)
     }
 
-    fn apply_command(&self, command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult {
+    fn apply_command(&self, command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult {
+        let EntryTimes { proposed_at, now } = times;
         if let LogCommand::Topology(command) = command {
             // The proposing node has done this already, unless the policies have changed since.
             let rehearse = |command: &TopologyCommand| {
@@ -148,17 +151,17 @@ impl StateMachine for MetadataApplier {
         let _applying = self.backlog.lock();
         match command {
             LogCommand::Topology(command) => {
-                ApplyResult::Topology(self.apply_topology(command, from, now))
+                ApplyResult::Topology(self.apply_topology(command, from, times))
             }
             LogCommand::Cluster(command) => {
                 let cause = Cause::of(command, &self.peers.metadata());
                 let (reply, changes) = self.peers.decide(command, &self.state.topology().read());
-                self.delete_lost_queues(command, from, now);
+                self.delete_lost_queues(command, from, times);
                 self.mirroring.note_cluster_command(command);
                 self.schedule_queues.note_cluster_command(command);
                 self.backlog.follow(&changes.touched, now);
                 self.leader.roll_call().note_fenced(command, now);
-                self.cluster_events.record_cluster_events(&changes.notices, &cause, now);
+                self.cluster_events.record_cluster_events(&changes.notices, &cause, proposed_at);
                 if may_change_epochs(command, &changes) {
                     self.deletions.abort_superseded(&mut self.state.topology().write());
                 }
@@ -257,7 +260,7 @@ impl StateMachine for MetadataApplier {
     }
 
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        self.apply_command(&LogCommand::from_legacy(entry.clone()), from, now)
+        self.apply_command(&LogCommand::from_legacy(entry.clone()), from, EntryTimes::at_once(now))
     }
 
     fn snapshot(&self) -> StateSnapshot {
@@ -362,8 +365,9 @@ impl MetadataApplier {
         &self,
         command: &TopologyCommand,
         from: NodeId,
-        now: Timestamp,
+        times: EntryTimes,
     ) -> TopologyOutcome {
+        let now = times.now;
         let basic = command.basic();
         if let Some(outcome) = self.peers.with_metadata(|all| all.outcome_if_late(command, from)) {
             self.transient.change_transients(now, |update| update.committed(command, from, None));
@@ -371,7 +375,7 @@ impl MetadataApplier {
         }
         let mut auto_deleted = None;
         let mut converted = Vec::new();
-        let outcome = self.change(command, CommandSource::Committed(from), now, |topology| {
+        let outcome = self.change(command, CommandSource::Committed(from), times, |topology| {
             let applied = topology.commit_command(command);
             if let (Some(basic), Ok(applied)) = (basic, &applied) {
                 auto_deleted = applied.prematurely_deleted_exchange(basic);
@@ -391,14 +395,14 @@ impl MetadataApplier {
     }
 
     /// Deletes the mirrored non-durable queues that `command` has left without a leader.
-    fn delete_lost_queues(&self, command: &ClusterCommand, from: NodeId, now: Timestamp) {
+    fn delete_lost_queues(&self, command: &ClusterCommand, from: NodeId, times: EntryTimes) {
         let lost = {
             let topology = self.state.topology().read();
             self.peers.metadata().lost_queues(command, &topology)
         };
         for queue in lost {
-            self.stats.drops().record_lost_queue(&queue, now);
-            self.apply_command(&LogCommand::Topology(queue.removal().into()), from, now);
+            self.stats.drops().record_lost_queue(&queue, times.proposed_at);
+            self.apply_command(&LogCommand::Topology(queue.removal().into()), from, times);
         }
     }
 
@@ -419,7 +423,7 @@ impl MetadataApplier {
         &self,
         command: &TopologyCommand,
         source: CommandSource,
-        now: Timestamp,
+        EntryTimes { proposed_at, now }: EntryTimes,
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
     ) -> Option<TopologyOutcome> {
         let (outcome, follow_ups, metadata_changes) = {
@@ -470,7 +474,7 @@ impl MetadataApplier {
                 .filter_map(|change| self.changes.apply_change(change, command.actor(), now))
                 .collect();
             if let Some(note) =
-                applied.as_ref().ok().and_then(|it| command.note(it, &topology, now))
+                applied.as_ref().ok().and_then(|it| command.note(it, &topology, proposed_at))
             {
                 // Every node notes a committed change, so the entry outlives the proposer.
                 let is_local = matches!(source, CommandSource::Local);
@@ -501,7 +505,11 @@ impl MetadataApplier {
             (outcome, follow_ups, metadata_changes)
         };
         self.backlog.follow(&metadata_changes.touched, now);
-        self.cluster_events.record_cluster_events(&metadata_changes.notices, &Cause::Topology, now);
+        self.cluster_events.record_cluster_events(
+            &metadata_changes.notices,
+            &Cause::Topology,
+            proposed_at,
+        );
         for follow_up in follow_ups {
             self.changes.follow_up(follow_up, now);
         }

@@ -13,7 +13,7 @@ use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, DurableState, Interest, LogCommand, MetadataEntry,
+    ApplyResult, ClusterCallback, DurableState, EntryTimes, Interest, LogCommand, MetadataEntry,
     ProposalCallback, ProposalResult, SnapshotCommands, StateMachine, StateSnapshot,
     TopologyOutcome,
 };
@@ -763,7 +763,7 @@ impl Node {
 impl StateMachine for Node {
     delegate! { applier:
         fn offer_command(command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome>;
-        fn apply_command(command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult;
+        fn apply_command(command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult;
         fn durable_state() -> DurableState;
         fn durable_metadata() -> Metadata;
         fn visit_snapshot(visit: &mut dyn FnMut(TopologyCommand));

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_model::{BrokerError, Command, Timestamp, TopologyCommand};
 
 use super::{
-    ClusterCallback, ClusterCommandError, LogCommand, MetaConsensus, ProposalCallback,
+    ClusterCallback, ClusterCommandError, EntryTimes, LogCommand, MetaConsensus, ProposalCallback,
     ProposalResult, StateMachine, TopologyOutcome,
 };
 use crate::ids::NodeId;
@@ -52,7 +52,11 @@ impl MetaConsensus for LocalConsensus {
             let offered = machine.offer_command(&command, now);
             offered.unwrap_or_else(|| {
                 machine
-                    .apply_command(&LogCommand::Topology(command), STANDALONE_NODE, now)
+                    .apply_command(
+                        &LogCommand::Topology(command),
+                        STANDALONE_NODE,
+                        EntryTimes::at_once(now),
+                    )
                     .into_topology()
             })
         };
@@ -71,6 +75,10 @@ impl MetaConsensus for LocalConsensus {
         let Some(machine) = self.machine() else {
             return done(Err(ClusterCommandError::NotAgreed(BrokerError::ShuttingDown)));
         };
-        done(machine.apply_command(&command, STANDALONE_NODE, now).into_cluster());
+        done(
+            machine
+                .apply_command(&command, STANDALONE_NODE, EntryTimes::at_once(now))
+                .into_cluster(),
+        );
     }
 }

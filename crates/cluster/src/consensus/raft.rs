@@ -203,7 +203,9 @@ impl RaftConsensus {
     ) -> Result<OpenedRaft, OpenError> {
         let RaftOptions { store, config, first, now, member, failed } = opening;
         let me = member.as_ref().map_or(FOUNDER, |member| member.transport.identity().node.0);
-        let shared = Arc::new(Shared::new(config, me, store.starts()));
+        let mut shared = Shared::new(config, me, store.starts());
+        shared.clock = member.as_ref().map(|member| Arc::clone(&member.transport.identity().clock));
+        let shared = Arc::new(shared);
         shared.level.set_max(max);
         let transport = member.as_ref().map(|member| Arc::downgrade(&member.transport));
         let proposals = Arc::new(Proposals::default());

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, ClusterCommandError, Interest, LogCommand, MetaConsensus,
-    ProposalCallback, ProposalResult, RaftState, StateMachine,
+    ApplyResult, ClusterCallback, ClusterCommandError, EntryTimes, Interest, LogCommand,
+    MetaConsensus, ProposalCallback, ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
@@ -154,10 +154,11 @@ impl SimConsensus {
 
     /// Applies the next entry, whose log index is `index`, and completes its callback. With
     /// `holds`, the result of a topology change waits for [`Self::release_results`].
-    pub(super) fn apply(&self, index: usize, committed: &LogEntry, holds: bool) {
+    pub(super) fn apply(&self, index: usize, committed: &LogEntry, holds: bool, now: Timestamp) {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else { return };
-        let result = machine.apply_command(&committed.entry, committed.from, committed.at);
-        machine.entry_applied(index as u64, committed.at);
+        let times = EntryTimes { proposed_at: committed.at, now };
+        let result = machine.apply_command(&committed.entry, committed.from, times);
+        machine.entry_applied(index as u64, now);
         let waiting = self.waiting.lock().remove(&index);
         let holds =
             holds && matches!(&committed.entry, LogCommand::Topology(it) if it.is_visible());

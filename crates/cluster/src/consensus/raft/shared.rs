@@ -19,15 +19,17 @@ use super::probation::VoteGate;
 use super::succession::Succession;
 use super::types::RaftDataError;
 use super::watermarks::LogWatermarks;
-use crate::consensus::StateMachine;
 use crate::consensus::encoding::{
     self, Batch, BatchId, CommandReader, FormatError, OpenSnapshot, SnapshotExtras, SnapshotWriter,
+    StampedEntry,
 };
 use crate::consensus::state::{ApplyResult, RaftState};
+use crate::consensus::{EntryTimes, StateMachine};
 use crate::ids::NodeId;
 use crate::legacy::raft::StoredChange;
 use crate::liveness::LongLease;
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
+use crate::transport::Clock;
 
 /// The least log growth between snapshots, in bytes. Replaying that much takes under 100 ms. If the
 /// last snapshot was larger, its size is the threshold, so snapshots never write more than the log
@@ -61,6 +63,8 @@ pub(super) struct Shared {
     pub(super) node_timeout_ms: AtomicU64,
     /// The timestamp of the last applied change, in milliseconds.
     last_at: AtomicU64,
+    /// A member's clock. A standalone broker has none, and applies each entry as it is proposed.
+    pub(super) clock: Option<Clock>,
     /// Whether any batch or snapshot has been applied.
     has_applied_batch: AtomicBool,
     /// The nodes that were fenced while their lease may still have been valid, and when this node
@@ -134,6 +138,7 @@ impl Shared {
             applying: tokio::sync::Mutex::default(),
             node_timeout_ms: AtomicU64::new(0),
             last_at: AtomicU64::new(0),
+            clock: None,
             has_applied_batch: AtomicBool::new(false),
             fenced: Mutex::default(),
             log_bytes: AtomicU64::new(0),
@@ -204,9 +209,13 @@ impl Shared {
         self.report_position(self.machine());
     }
 
+    fn now_or(&self, proposed_at: Timestamp) -> Timestamp {
+        self.clock.as_ref().map_or(proposed_at, |clock| clock())
+    }
+
     fn report_position(&self, machine: Option<Arc<dyn StateMachine>>) {
         if let Some(machine) = machine {
-            let now = Timestamp(self.last_at.load(Ordering::Relaxed));
+            let now = self.now_or(Timestamp(self.last_at.load(Ordering::Relaxed)));
             machine.entry_applied(self.last_entry.load(Ordering::Relaxed), now);
         }
     }
@@ -401,8 +410,11 @@ impl Shared {
             // The node has shut down, along with all waiters. The changes remain in the log.
             return Ok(Vec::new());
         };
-        let apply =
-            || changes.map(|one| machine.apply_command(&one.change.read(), from, one.at)).collect();
+        let apply_one = |one: &StampedEntry| {
+            let times = EntryTimes { proposed_at: one.at, now: self.now_or(one.at) };
+            machine.apply_command(&one.change.read(), from, times)
+        };
+        let apply = || changes.map(apply_one).collect();
         // openraft does not notice a panicked task, so waiters would hang. The error stops the
         // node, so state that the panic left inconsistent is never used.
         catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ApplyError::Panicked)
@@ -473,7 +485,7 @@ impl Shared {
         watermarks.into_iter().for_each(|(node, last)| self.watermarks.record(node, last));
         self.record_skipped_fences(&metadata);
         if let Some(machine) = self.machine() {
-            let now = Timestamp(self.last_at.load(Ordering::Relaxed));
+            let now = self.now_or(Timestamp(self.last_at.load(Ordering::Relaxed)));
             machine
                 .install_commands(&metadata, &|visit| visit_rehearsed(commands.clone(), visit), now)
                 .map_err(RaftDataError::Diverged)?;

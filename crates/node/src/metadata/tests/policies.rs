@@ -7,6 +7,7 @@ use leveret_engine::command::{ApplyTo, PolicySpec};
 
 use super::*;
 use crate::Node;
+use crate::testing::amqp::table;
 
 #[test]
 fn new_policy_key_is_refused_until_the_level_rises() {
@@ -57,4 +58,29 @@ fn policy_is_matched_under_no_lock_before_it_is_proposed() {
         let topology = node.state().topology().read();
         assert!(topology.queue("/", "q").unwrap().policy.is_some());
     }
+}
+
+#[test]
+fn ttl_of_a_letter_counts_from_when_a_slow_policy_takes_effect() {
+    let mut world = ready(World::new(3, 1));
+    let route = [("x-dead-letter-exchange", "".into()), ("x-dead-letter-routing-key", "t".into())];
+    let source = world.declare_as(0, "source", table(&route));
+    let target = world.declare_as(0, "t", table(&[("x-message-ttl", 1000.into())]));
+    client(&world, 0).publish(source, &["m"]);
+    world.run_for(100);
+    let command = Command::PutPolicy(PolicySpec {
+        vhost: "/".into(),
+        name: "empty".into(),
+        pattern: "source".into(),
+        apply_to: ApplyTo::Queues,
+        priority: 0,
+        definition: vec![("max-length".into(), 0.into())],
+    });
+    world.set_raft_partitioned(1, true);
+    assert!(world.node(1).unwrap().propose(command, world.time(), Box::new(|_| {})).is_none());
+    world.run_for(1500);
+    world.set_raft_partitioned(1, false);
+    world.run_for(500);
+    let cell = world.node(0).unwrap().state().queues().get(target).unwrap();
+    assert_eq!(cell.queue.lock().counts().ready, 1);
 }

@@ -60,6 +60,7 @@ impl World {
     }
 
     pub(super) fn apply_entries(&mut self, of: usize, generation: u32, upto: usize) {
+        let now = self.time_of(of);
         let machine = &mut self.machines[of];
         if machine.generation != generation || machine.away {
             return;
@@ -73,7 +74,7 @@ impl World {
             process.n_applied += 1;
             let (consensus, committed) =
                 (Arc::clone(&process.consensus), self.log.entries[number].clone());
-            consensus.apply(number, &committed, self.detail.is_some());
+            consensus.apply(number, &committed, self.detail.is_some(), now);
         }
     }
 
