@@ -39,8 +39,7 @@ impl GroupLetterRouter<'_> {
         let keys = copy.routing_keys();
         let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
         let message = InternalMessage::new(copy.exchange(), &keys, &block, source);
-        // Each round passes a client, so a route back to the stream is no cycle.
-        let wanted = |to: &QueueMeta| !taken_by.contains(&to.id);
+        let wanted = |to: &QueueMeta| !taken_by.contains(&to.id) && !copy.is_cycle(&to.name);
         let is_resent = !taken_by.is_empty();
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(&dead.vhost, &message, wanted, screening, now);

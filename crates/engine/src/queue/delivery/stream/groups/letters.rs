@@ -228,7 +228,7 @@ impl GroupLetters {
         if letters.n_refusals == 0 {
             let detail = format!(
                 "group '{group}' waits at offset {offset}, because its dead letter to \
-                 exchange '{}' has no route or is refused",
+                 exchange '{}' has no route, would close a cycle or is refused",
                 letters.target.exchange
             );
             incident = Some(GroupIncident { event: "stream.letter_held", detail });
