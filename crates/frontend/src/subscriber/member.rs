@@ -91,12 +91,14 @@ impl Memberships {
         let name = vhost.super_stream_of(&stream.name, order)?;
         let of_group = || self.members.values().rev().filter(|it| *it.group == *group);
         let known = || of_group().filter_map(|it| it.super_stream.as_ref());
-        if let Some(same) = known().find(|(other, _)| *other == name) {
-            return Some(same.clone());
+        let partitions = vhost.partitions(&name)?;
+        let index = partitions.iter().position(|it| it.stream.id == stream.id)? as u32;
+        if let Some((_, same)) = known().find(|(other, _)| *other == name) {
+            return Some((name, Spread { index, ..*same }));
         }
         let ends = known().map(|(_, spread)| spread.n_before.saturating_add(spread.n_partitions));
-        let n_partitions = vhost.partitions(&name)?.len() as u32;
-        Some((name, Spread { n_before: ends.max().unwrap_or(0), n_partitions }))
+        let n_before = ends.max().unwrap_or(0);
+        Some((name, Spread { n_before, n_partitions: partitions.len() as u32, index }))
     }
 }
 

@@ -119,12 +119,14 @@ impl FailureRules {
     }
 }
 
-/// The place of a super stream among all that a connection reads.
+/// The place of a partition among all that a connection reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Spread {
-    /// The number of partitions of the super streams before it.
+    /// The number of partitions of the super streams before its own.
     pub n_before: u32,
     pub n_partitions: u32,
+    /// Its place in its super stream. Unlike the orders, these have no gaps.
+    pub index: u32,
 }
 
 /// Something that has gone wrong in a group, for the log and the timeline.
@@ -203,12 +205,18 @@ impl Membership {
             Some(_) => Some(Start::Next),
         };
         let small = |name| u32::try_from(number(name)?).ok();
-        let spread = small("partitions-before").zip(small("partitions"));
+        let spread = || {
+            Some(Spread {
+                n_before: small("partitions-before")?,
+                n_partitions: small("partitions")?,
+                index: small("partition-index")?,
+            })
+        };
         let standing = fields.get("standing")?.as_str()?;
         Some(Self {
             group: fields.get("group")?.as_str().filter(|it| is_valid_reference(it))?.into(),
             partition: small("partition"),
-            spread: spread.map(|(n_before, n_partitions)| Spread { n_before, n_partitions }),
+            spread: spread(),
             handover_ms: number("handover").unwrap_or(GROUP_HANDOVER_MS),
             rank: number("rank")?,
             mode: first.map_or(Mode::Client, |first| Mode::Acks { first }),
@@ -229,6 +237,7 @@ impl Membership {
         if let Some(spread) = self.spread {
             fields.insert("partitions-before", i64::from(spread.n_before));
             fields.insert("partitions", i64::from(spread.n_partitions));
+            fields.insert("partition-index", i64::from(spread.index));
         }
         if self.handover_ms != GROUP_HANDOVER_MS {
             fields.insert("handover", self.handover_ms.cast_signed());
@@ -285,7 +294,7 @@ mod tests {
             let member = Membership {
                 group: "g".into(),
                 partition,
-                spread: partition.map(|n_before| Spread { n_before, n_partitions: 5 }),
+                spread: partition.map(|n_before| Spread { n_before, n_partitions: 5, index: 2 }),
                 handover_ms: 7,
                 rank: 9,
                 failures: FailureRules {

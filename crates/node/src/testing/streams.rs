@@ -45,9 +45,13 @@ pub(crate) fn declare_partition(world: &mut World) -> QueueId {
 pub(crate) fn make_partition(world: &mut World, stream: &str) {
     let name = format!("super-{stream}");
     world.commit_topology(0, exchange(&name, "direct", &[("x-super-stream", true.into())]));
-    let Command::Bind(mut binding) = bind(&name, stream) else { unreachable!() };
-    binding.arguments.insert("x-stream-partition-order", 1);
-    world.commit_topology(0, Command::Bind(binding));
+    let first = format!("before-{stream}");
+    world.declare_as(0, &first, table(&[("x-queue-type", "stream".into())]));
+    for (partition, order) in [(&*first, 0), (stream, 1)] {
+        let Command::Bind(mut binding) = bind(&name, partition) else { unreachable!() };
+        binding.arguments.insert("x-stream-partition-order", order);
+        world.commit_topology(0, Command::Bind(binding));
+    }
 }
 
 /// Makes a call to a stream through one machine, and waits for the answer.

@@ -18,8 +18,10 @@ pub(super) struct Sharing {
 impl Sharing {
     /// Returns the index of the member that should read the partition.
     pub(super) fn owner(self) -> usize {
-        let order = self.order as usize;
-        let Spread { n_before, n_partitions } = self.spread.unwrap_or_default();
+        let Some(Spread { n_before, n_partitions, index }) = self.spread else {
+            return self.order as usize % self.n_members;
+        };
+        let order = index as usize;
         let in_turn = |order: usize, n_members: usize| (n_before as usize + order) % n_members;
         let orders = 0..n_partitions as usize;
         if !orders.contains(&order) || orders.len().saturating_mul(self.n_members) > WORK_MAX {
@@ -60,9 +62,10 @@ mod tests {
     /// Returns the owners of all partitions of `n_streams` super streams.
     fn owners(n_streams: u32, n_partitions: u32, n_members: usize) -> Vec<usize> {
         let owner = |at: u32| {
-            let order = at % n_partitions;
-            let spread = Some(Spread { n_before: at - order, n_partitions });
-            Sharing { order, spread, n_members }.owner()
+            let index = at % n_partitions;
+            let spread = Some(Spread { n_before: at - index, n_partitions, index });
+            // The orders can have gaps.
+            Sharing { order: 2 * index, spread, n_members }.owner()
         };
         (0..n_streams * n_partitions).map(owner).collect()
     }
