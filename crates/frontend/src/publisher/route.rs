@@ -107,7 +107,8 @@ impl Publisher {
         }
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, &self.routes, routed, context)?;
-        // Only now is it known by how much the actions of rules enlarge their copies.
+        // Only now is it known by how much the actions of rules enlarge their copies. A recent
+        // history on the route has kept the message already.
         if !routed.copies().is_empty()
             && let Err(error) =
                 check_fan_out(&record, routed.queues().len(), routed.copies(), context.broker)

@@ -92,7 +92,7 @@ pub struct StreamGroup {
     pub name: String,
     /// The stored offset, which is that of the last processed message.
     pub offset: Option<u64>,
-    /// The retained messages after it; `null` if the group has never stored an offset.
+    /// The retained messages after it; `null` if the stream has no position for the group.
     pub lag: Option<u64>,
     /// The age of the oldest of them, or 0; `null` like `lag`.
     pub lag_ms: Option<u64>,
