@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use leveret_model::format::QueueFormat;
 use leveret_model::queue::membership::MemberNotice;
 use leveret_model::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
@@ -280,7 +281,8 @@ impl CreditSubscriber {
     /// their consumer timeout, in ascending order.
     ///
     /// The consumer is not cancelled. It gets nothing until its client settles a late delivery.
-    /// One with locks instead rests for one timeout if the queue has others.
+    /// One with locks instead rests for one timeout if the queue has others. A stream's reader goes
+    /// on, unless another member of its group can take over.
     // rabbitmq: AMQP 1.0 consumer timeout, as in 4.3
     pub fn check_timeouts<B: Broker>(
         &mut self,
@@ -291,10 +293,13 @@ impl CreditSubscriber {
         let outstanding = &mut self.subscriber.outstanding;
         let late = outstanding.overdue(cx.consumers.deadline(), cx.now);
         let Some(first) = late.first() else { return Vec::new() };
-        // A stream would not deliver again what a suspension takes back from its reader.
+        // A stream would not deliver again what a suspension takes back, except to a group.
         let is_stream = (cx.broker.topology().queue_by_id(self.queue))
             .is_some_and(|queue| queue.kind == QueueKind::Stream);
-        if is_stream || !outstanding.suspend(&late, cx) {
+        let can_make_way =
+            cx.consumers.memberships.as_ref().is_some_and(|all| all.contains(self.id))
+                && cx.broker.environment().level.queue_format() >= QueueFormat::V4;
+        if is_stream && !can_make_way || !outstanding.suspend(&late, cx) {
             cx.broker.rest(self.queue, self.id, first.value.timeout_ms.into());
         }
         outstanding.time_out(&late, cx, |_: QueueId, _: &super::Consumers| ());

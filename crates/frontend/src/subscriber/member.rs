@@ -49,6 +49,10 @@ impl Memberships {
         self.members.remove(&id);
     }
 
+    pub(super) fn contains(&self, id: ConsumerId) -> bool {
+        self.members.contains_key(&id)
+    }
+
     pub(super) fn has_delivery_limit(&self, id: ConsumerId) -> bool {
         self.members.get(&id).is_some_and(|member| member.has_delivery_limit)
     }

@@ -159,8 +159,10 @@ impl ProxyState {
     }
 
     /// Returns whether a member of a group has yet to move to the local queue.
-    pub(super) fn has_running_member(&self) -> bool {
-        self.consumers.values().any(|it| it.is_member() && it.is_announced() && !it.is_cancelled())
+    pub(super) fn has_moving_member(&self, peers: &Peers) -> bool {
+        self.consumers
+            .values()
+            .any(|it| it.is_member() && it.is_announced() && it.must_resume(peers))
     }
 
     /// Gives a member of a group the offsets that it holds from the local queue. Call it before

@@ -573,6 +573,9 @@ impl ProxyConsumer {
     pub(crate) fn cancel(&self) -> (Vec<SeqRange>, bool) {
         let mut inbox = self.inbox.lock();
         inbox.cancelled = true;
+        if let Some(member) = &mut inbox.member {
+            member.yield_turn();
+        }
         (inbox.clear(), inbox.unacked.is_empty())
     }
 

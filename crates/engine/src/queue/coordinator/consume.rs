@@ -16,6 +16,7 @@ use crate::queue::membership::GroupIncident;
 use crate::queue::storage::ops::OpIndex;
 use crate::session::SessionNotice;
 use crate::time::Timestamp;
+use crate::view::holders::REST_UNTIL_SETTLED;
 
 /// Consumers.
 impl Queue {
@@ -71,7 +72,8 @@ impl Queue {
     /// single active one that stays late for too many calls makes way for the next.
     ///
     /// After a rest of `u64::MAX` milliseconds has begun, even a sole consumer gets nothing until
-    /// that call, and a single active one makes way for the next.
+    /// that call, and a single active one makes way for the next. The member of a stream's
+    /// group only makes way, and reads on if there is no other.
     pub fn rest_consumer(
         &mut self,
         consumer: ConsumerId,
@@ -79,8 +81,11 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if let Work(work) = &mut self.delivery {
-            work.rest_consumer(&mut self.log, consumer, ms, now, fx);
+        match &mut self.delivery {
+            Work(work) => work.rest_consumer(&mut self.log, consumer, ms, now, fx),
+            Stream(stream) => {
+                stream.rest_member(&mut self.log, consumer, ms == REST_UNTIL_SETTLED, now, fx);
+            }
         }
     }
 

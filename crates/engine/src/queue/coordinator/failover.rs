@@ -291,6 +291,16 @@ impl Queue {
             Stream(stream) => stream.held_by_members(),
         }
     }
+
+    /// Returns the cancelled members of groups that keep their turn until they have settled their
+    /// deliveries. Each must [resume](Self::resume) at a new leader, and be cancelled again.
+    #[must_use]
+    pub fn leaving_members(&self) -> Vec<ConsumerSpec> {
+        match &self.delivery {
+            Work(_) => Vec::new(),
+            Stream(stream) => stream.leaving_members(),
+        }
+    }
 }
 
 /// Claims. A stream has none, because its consumers do not compete for messages.

@@ -435,7 +435,8 @@ impl RollCallDriver {
             let has_gathered = was_gathering && !calls.is_gathering(cell.id);
             drop(calls);
             // The roll call lists only other nodes, and this node's member may hold a turn too.
-            let has_member = |proxy: Arc<QueueProxy>| proxy.state.lock().has_running_member();
+            let has_member =
+                |proxy: Arc<QueueProxy>| proxy.state.lock().has_moving_member(&self.peers);
             if queue.is_stream() && self.proxies.get(cell.id).is_some_and(has_member) {
                 wait = wait.max(ConsumerWait::KeepQueue);
             }

@@ -293,6 +293,9 @@ impl ProxyConsumers {
         if let Some(flow) = consumer.flow() {
             queue.set_flow(consumer.spec.id, flow, None, now, fx);
         }
+        if consumer.is_cancelled() {
+            queue.cancel(consumer.spec.id, HandOver::AtOnce, now, fx);
+        }
         self.leader.roll_call().note_resumed(cell.id, was_active);
         Ok(())
     }
@@ -346,7 +349,10 @@ impl ProxyConsumers {
             // roster would make the leader redeliver messages that local clients still hold.
             return;
         }
-        if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
+        let has_consumers = |queue: &Queue| {
+            queue.consumers().next().is_some() || !queue.leaving_members().is_empty()
+        };
+        if cell.is_some_and(|cell| has_consumers(&cell.queue.lock())) {
             return;
         }
         let Some(proxy) = self.proxies.get(queue) else {
@@ -368,6 +374,7 @@ impl ProxyConsumers {
         let _guard = self.proxies.lock_consumers();
         let mut flows = BTreeMap::new();
         let mut members = Vec::new();
+        let mut leaving = Vec::new();
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let unacked = queue.unreserved_ranges();
             let n_unacked: u64 = unacked.iter().map(|range| u64::from(range.n)).sum();
@@ -380,7 +387,9 @@ impl ProxyConsumers {
             let active = queue.established_active_consumer();
             flows.extend(queue.flows());
             members = queue.held_by_members();
-            let specs = queue.detach_consumers();
+            let mut specs = queue.leaving_members();
+            leaving.extend(specs.iter().map(|spec| spec.id));
+            specs.extend(queue.detach_consumers());
             queue.reserve_outstanding();
             (Arc::clone(queue.name()), active, specs, taken)
         });
@@ -393,7 +402,11 @@ impl ProxyConsumers {
                 let named = (queue, Arc::clone(&name));
                 let was_active = active == Some(spec.id);
                 let flow = flows.get(&spec.id).copied();
-                Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active, flow)))
+                let consumer = ProxyConsumer::from_local(named, spec, handle, was_active, flow);
+                if leaving.contains(&consumer.spec.id) {
+                    consumer.cancel();
+                }
+                Some(Arc::new(consumer))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {

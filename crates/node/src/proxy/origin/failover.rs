@@ -127,10 +127,11 @@ impl OriginFailover {
             }
             let mut consumers: Vec<_> = state.consumers.values().cloned().collect();
             consumers.sort_by_key(|consumer| consumer.spec.id);
-            consumers.retain(|consumer| !consumer.is_cancelled());
+            consumers.retain(|consumer| consumer.must_resume(&self.peers));
             // A consumer that awaits `basic.consume-ok` is handled as an open request instead.
             let must_cancel = |consumer: &Arc<ProxyConsumer>| {
                 consumer.is_announced()
+                    && !consumer.is_cancelled()
                     && (leads == Leads::Nobody || (moved && consumer.cancels_on_failover()))
             };
             for consumer in consumers.extract_if(.., |consumer| must_cancel(consumer)) {
@@ -142,7 +143,8 @@ impl OriginFailover {
                 // A new consumer stays until its request is answered, which may be deferred.
                 // A member of a group stays until the local queue has taken it.
                 state.consumers.retain(|_, consumer| {
-                    !consumer.is_announced() || consumer.is_member() && !consumer.is_cancelled()
+                    !consumer.is_announced()
+                        || consumer.is_member() && consumer.must_resume(&self.peers)
                 });
             }
             let late = if leads == Leads::Nobody {
@@ -226,7 +228,7 @@ impl OriginFailover {
                         self.leader.roll_call().after_resume(&cell, turn);
                         result.is_ok()
                     });
-                    if !is_accepted || self.state.is_deleted(queue) {
+                    if (!is_accepted || self.state.is_deleted(queue)) && !consumer.is_cancelled() {
                         self.consumers.notify_cancelled(&consumer, turn);
                     }
                 }

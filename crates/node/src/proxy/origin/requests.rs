@@ -414,6 +414,10 @@ impl Requester {
                 consumer.note_answered(number);
                 consumer.resend_flow(&self.peers);
                 self.complete_consume(&request, consumer, result, turn);
+                if consumer.is_cancelled() && consumer.is_member() {
+                    // It has resumed only to keep its turn; see `ProxyConsumer::must_resume`.
+                    self.consumers.cancel_consumer(consumer, HandOver::AtOnce);
+                }
             }
             (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
             (RequestKind::Get { .. }, ProxyResponse::Got(Some((messages, _))))

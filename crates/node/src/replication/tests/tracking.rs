@@ -151,6 +151,50 @@ fn cancelled_member_keeps_its_turn_through_a_reset_until_it_has_settled() {
 }
 
 #[test]
+fn cancelled_member_keeps_its_turn_through_leader_moves_until_it_has_settled() {
+    for (machine, last_leader) in [(0, 0), (0, 2), (1, 1), (1, 2), (2, 0)] {
+        let (mut world, queue) = with_messages(3);
+        let mut first = Member::new(&world, machine, queue, "g", Progress::Acks);
+        run(&mut world, 200, &mut [&mut first]);
+        first.cancel();
+        let mut next = Member::new(&world, 2, queue, "g", Progress::Acks);
+        run(&mut world, 200, &mut [&mut next]);
+        first.finish_cancel();
+        for (offset, leader) in [(0, 1), (1, last_leader)] {
+            world.move_leader(queue, leader);
+            run(&mut world, 4_000, &mut [&mut next]);
+            assert!(next.held.is_empty(), "{machine} {leader}");
+            assert_eq!(first.process(), offset);
+            run(&mut world, 200, &mut [&mut next]);
+        }
+        assert_eq!(first.process(), 2);
+        first.requeue();
+        run(&mut world, 200, &mut [&mut next]);
+        assert_eq!(next.held, [3], "{machine} {last_leader}");
+    }
+}
+
+#[test]
+fn cancelled_member_that_has_lost_its_turn_does_not_regain_it_at_a_leader_move() {
+    for machine in [0, 1] {
+        let (mut world, queue) = with_messages(3);
+        let mut first = Member::new(&world, machine, queue, "g", Progress::Acks);
+        run(&mut world, 200, &mut [&mut first]);
+        first.cancel();
+        let mut next = Member::new(&world, 2, queue, "g", Progress::Acks);
+        run(&mut world, 200, &mut [&mut next]);
+        first.finish_cancel();
+        world.run_for(CONSUMER_TIMEOUT_MS);
+        run(&mut world, 1_000, &mut [&mut next]);
+        assert_eq!(std::array::from_fn(|_| next.process()), [0, 1, 2, 3]);
+        world.move_leader(queue, 2);
+        Writer::declared(&mut world, 2, "w").write(&mut world, 2..3);
+        run(&mut world, 4_000, &mut [&mut next]);
+        assert_eq!(next.held, [4, 5]);
+    }
+}
+
+#[test]
 fn latest_store_outlasts_its_connection_and_precedes_a_query_after_a_failover() {
     let (mut world, queue) = with_messages(3);
     let mut client = Client::new(world.node(1).unwrap(), world.time());
@@ -383,6 +427,22 @@ fn rejected_message_whose_letter_is_unconfirmed_returns_after_a_failover() {
     }
     assert!(client.received.len() > 4);
     assert!(stored(&mut world, 1, queue) < Some(3));
+}
+
+#[test]
+fn message_over_the_delivery_limit_is_not_dead_lettered_into_its_own_stream() {
+    let (mut world, queue) = with_messages(3);
+    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+    let route =
+        [("x-dead-letter-exchange", "".into()), ("x-dead-letter-routing-key", "main".into())];
+    let mut rules = table(&route);
+    rules.insert("x-delivery-limit", 0);
+    join_with(&mut world, &mut client, "g", rules);
+    client.method(1, (60, 90), &[&4u64.to_be_bytes()[..], &[1]].concat());
+    [1, 2, 3].into_iter().for_each(|tag| ack(&world, &mut client, tag));
+    run(&mut world, 3_000, &mut []);
+    assert_eq!(n_messages(&mut world, 1, queue), 4);
+    assert_eq!(stored(&mut world, 1, queue), Some(2));
 }
 
 fn join_over_amqp(world: &mut World, client: &mut Amqp, group: &str) {

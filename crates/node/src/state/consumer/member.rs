@@ -39,7 +39,7 @@ impl RelayedMember {
 
     /// Makes a member yield, so that no later leader takes an offset that it has given back for
     /// acknowledged.
-    fn yield_turn(&mut self) {
+    pub(super) fn yield_turn(&mut self) {
         if self.has_acks && self.standing == Standing::Reading {
             self.standing = Standing::Yielding;
         }
@@ -49,6 +49,16 @@ impl RelayedMember {
 impl ProxyConsumer {
     pub(crate) fn is_member(&self) -> bool {
         self.inbox.lock().member.is_some()
+    }
+
+    /// Returns whether a new leader must learn of the consumer. A cancelled member keeps its turn
+    /// until its client has settled its deliveries, so it resumes and is cancelled again.
+    /// Below level 4, a leader may not have told it that it has lost that turn.
+    pub(crate) fn must_resume(&self, peers: &Peers) -> bool {
+        let inbox = self.inbox.lock();
+        let holds_turn = |it: &RelayedMember| it.has_acks && it.standing != Standing::Waiting;
+        let is_leaving = inbox.announced && inbox.member.as_ref().is_some_and(holds_turn);
+        !inbox.cancelled || is_leaving && peers.is_cluster_at(FeatureLevel::V4)
     }
 
     /// Takes over the offsets that a member had from the local queue. `has_settled` says that its

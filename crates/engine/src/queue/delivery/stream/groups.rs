@@ -4,7 +4,8 @@
 //! after every change, and each step of a handover has a deadline, so a group always regains an
 //! active member. One that has lost its turn at that deadline is *late*, and gets no other until it
 //! has settled its deliveries. A late client that stores its own offsets is *silent* until it
-//! answers, and is offered only a turn that no other member can take.
+//! answers, and is offered only a turn that no other member can take. So is a member whose
+//! deliveries have timed out, until its client settles one or it gets such a turn.
 //!
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
@@ -69,7 +70,7 @@ struct Member {
     tag: Arc<str>,
     membership: Membership,
     presence: Presence,
-    /// In [`Mode::Client`], whether it has lost a turn and not answered since.
+    /// Whether it has missed a handover or let deliveries time out, and shown no life since.
     is_silent: bool,
     /// The end of its time to take up or give up the turn.
     deadline: Option<Timestamp>,
@@ -217,6 +218,10 @@ impl ConsumerGroups {
                 member.presence = Presence::Suspended;
             }
         });
+    }
+
+    pub(in crate::queue) fn set_silent(&mut self, id: ConsumerId, is_silent: bool) {
+        self.change(id, |member, _| member.is_silent = is_silent);
     }
 
     /// Lets the holder of a turn read from `offset`.
@@ -554,14 +559,20 @@ impl ConsumerGroups {
             }
             let is_settled = member.unacked.is_empty();
             if member.presence == Presence::Cancelled && (is_settled || member.is_late()) {
-                gone.push(member.id);
+                gone.push((member.channel, member.id, is_settled));
             } else if member.standing() == Standing::Yielding && member.acks() && is_settled {
                 self.handovers.announce(member, MemberNotice::Stopped, now);
             } else {
                 self.handovers.update_deadline(member, now);
             }
         }
-        gone.into_iter().for_each(|id| self.remove(id));
+        for (channel, id, is_settled) in gone {
+            self.remove(id);
+            if !is_settled {
+                // Its node would otherwise resume it with the turn that it has lost.
+                self.handovers.notices.push((channel, id, MemberNotice::Stopped));
+            }
+        }
         self.give_turn(group, now)
     }
 

@@ -3,6 +3,7 @@
 use super::StreamDelivery;
 use crate::drops::DropCause;
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
+use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::reader::Reader;
 use crate::queue::delivery::stream::groups::letters::{GroupLetter, GroupLetterAnswer};
 use crate::queue::effects::Effects;
@@ -70,6 +71,32 @@ impl StreamDelivery {
         fx: &mut Effects,
     ) {
         self.groups.answer_letter(ticket, answer, now);
+        self.review_groups(log, now, fx);
+    }
+
+    /// Returns the cancelled members that keep their turn until they have settled their deliveries.
+    pub(in crate::queue) fn leaving_members(&self) -> Vec<ConsumerSpec> {
+        let mut specs = Vec::new();
+        for consumer in self.consumers.iter().flat_map(|consumers| consumers.all()) {
+            if consumer.is_cancelled() && self.groups.standing(consumer.spec.id).is_some() {
+                let mut spec = consumer.spec.clone();
+                self.write_position(&mut spec);
+                specs.push(spec);
+            }
+        }
+        specs
+    }
+
+    /// Passes over a member whose client has let deliveries time out, or ends that.
+    pub(in crate::queue) fn rest_member(
+        &mut self,
+        log: &mut Log,
+        id: ConsumerId,
+        rests: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.groups.set_silent(id, rests);
         self.review_groups(log, now, fx);
     }
 

@@ -15,6 +15,7 @@ use crate::queue::tests::support::spec;
 use crate::queue::tracking::{Start, StreamCall, StreamError};
 use crate::queue::{Settle, Settlement};
 use crate::time::Timestamp;
+use crate::view::holders::REST_UNTIL_SETTLED;
 
 pub(super) const ACKS: Mode = Mode::Acks { first: Start::First };
 
@@ -372,6 +373,21 @@ fn late_member_loses_its_turn_and_gets_another_once_it_has_settled() {
     assert!(bench.notices().is_empty() && bench.fx.cancelled.is_empty());
     bench.settle(1, 1, 1, Settlement::Requeue);
     assert_eq!(bench.take_repeats(1), [(1, 2)]);
+}
+
+#[test]
+fn member_whose_deliveries_time_out_makes_way_until_it_settles_one() {
+    let mut bench = Bench::with_messages(2);
+    bench.join(member(1, ACKS, Some(0))).unwrap();
+    bench.join(member(2, ACKS, Some(0))).unwrap();
+    bench.take(1);
+    bench.queue.rest_consumer(ConsumerId(1), REST_UNTIL_SETTLED, bench.now, &mut bench.fx);
+    bench.settle(1, 0, 2, Settlement::Requeue);
+    assert_eq!(bench.take_repeats(2), [(0, 1), (1, 1)]);
+    bench.settle(2, 0, 2, Settlement::Ack);
+    bench.notices();
+    bench.queue.rest_consumer(ConsumerId(1), 0, bench.now, &mut bench.fx);
+    assert_eq!(bench.notices(), [(2, Deactivate), (2, Stopped), (1, Started { offset: 2 })]);
 }
 
 #[test]
