@@ -29,10 +29,12 @@ fn declare_rules(nodes: &Nodes, action: &str) {
     assert_eq!(nodes.http().request("POST", "/api/definitions", &all.to_string()).0, 204);
 }
 
-/// Returns a message for the topic whose header `note` has `len` bytes.
-fn with_note(len: usize) -> Outgoing {
+/// Returns a message for the topic whose headers `note` and `padding` have these lengths.
+fn with_headers(note: usize, padding: usize) -> Outgoing {
     let mut headers = Vec::new();
-    TableWriter::new(&mut headers).string("note", "n".repeat(len));
+    let mut table = TableWriter::new(&mut headers);
+    table.string("note", "n".repeat(note));
+    table.string("padding", "p".repeat(padding));
     let properties = PropertiesWriter { headers: Some(&headers), ..PropertiesWriter::default() };
     Outgoing::new("t", "", Vec::new()).with(&properties)
 }
@@ -40,12 +42,12 @@ fn with_note(len: usize) -> Outgoing {
 #[test]
 fn message_whose_changed_copies_exceed_the_memory_is_refused() {
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
-    declare_rules(&nodes, "SET a = note; SET b = note; SET c = note");
+    declare_rules(&nodes, "SET twin = note");
     let mut client = Client::connect(nodes.brokers()[0]);
     client.confirms(1);
-    client.publish_confirmed(1, &with_note(10));
+    client.publish_confirmed(1, &with_headers(10, 10));
     // Unchanged copies of this one would fit.
-    client.publish(1, &with_note(20_000));
+    client.publish(1, &with_headers(30_000, 50_000));
     assert!(client.closed().text.contains("in each of 2000 queues"));
     await_lengths(&mut Client::connect(nodes.brokers()[0]), &["s".to_owned()], N_RULES as u32);
     nodes.check_peaks();
