@@ -8,6 +8,7 @@ use leveret_tests::{
     AMQPValue, Client, Deadline, Outgoing, TIMEOUT, arguments, basic, eventually, free_address,
     text,
 };
+use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
@@ -149,6 +150,55 @@ fn join(node: &Node) -> Client {
     };
     client.call(1, consume);
     client
+}
+
+/// Connects a member of the group `billing` in these streams.
+fn join_all(node: &Node, streams: &[String]) -> Client {
+    let mut client = Client::connect(node.broker());
+    client.prefetch(1, 10);
+    for stream in streams {
+        let consume = basic::Consume {
+            queue: stream.as_str().into(),
+            arguments: arguments([("x-stream-group", text("billing"))]),
+            ..basic::Consume::default()
+        };
+        client.call(1, consume);
+    }
+    client
+}
+
+/// Returns the connection that reads each stream, once these workers have even shares.
+fn even_readers(node: &Node, n_streams: usize, n_workers: usize) -> BTreeMap<String, String> {
+    eventually("the workers have even shares", TIMEOUT, || {
+        let mut readers = BTreeMap::new();
+        let mut shares = BTreeMap::<String, usize>::new();
+        for consumer in node.http().get("/api/consumers").as_array()? {
+            let worker = consumer["channel_details"]["connection_name"].to_string();
+            let share = shares.entry(worker.clone()).or_default();
+            if consumer["active"] == true {
+                *share += 1;
+                readers.insert(consumer["queue"]["name"].to_string(), worker);
+            }
+        }
+        let is_even = shares.values().max()? - shares.values().min()? <= 1;
+        (is_even && shares.len() == n_workers && readers.len() == n_streams).then_some(readers)
+    })
+}
+
+#[test]
+fn workers_share_many_super_streams_evenly_and_a_new_one_moves_few_partitions() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    let mut streams = Vec::new();
+    for n in 0..12 {
+        ctl(&node, &format!("add_super_stream s{n} --partitions 2")).unwrap();
+        streams.extend([format!("s{n}-0"), format!("s{n}-1")]);
+    }
+    let _workers = Vec::from_iter((0..5).map(|_| join_all(&node, &streams)));
+    let before = even_readers(&node, 24, 5);
+    let _sixth = join_all(&node, &streams);
+    let after = even_readers(&node, 24, 6);
+    let n_moved = streams.len() - after.iter().filter(|(it, by)| before[*it] == **by).count();
+    assert!((4..=6).contains(&n_moved), "{n_moved} partitions have moved");
 }
 
 #[test]

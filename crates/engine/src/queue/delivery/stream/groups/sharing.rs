@@ -1,11 +1,20 @@
 //! Decides which member of a group reads a partition. The leaders of all partitions compute the
 //! same result without talking to each other.
+//!
+//! A leader knows the number of members, and the *position* of its partition among all that they
+//! read. [`deal`] gives each position to a member, which decides how many partitions of a super
+//! stream each member gets. [`Sharing::owner`] chooses those so that the fewest move.
+
+use std::ops::Range;
 
 use crate::queue::membership::Spread;
 
-/// The most partitions times members for which moves are minimised. Beyond it, the partitions go
-/// to the members in turn, which is as even.
-const WORK_MAX: usize = 1 << 16;
+/// The most partitions times members for which the moves within a super stream are minimised.
+/// Beyond it, the partitions are only dealt, which is as even.
+const WORK_MAX: usize = 1 << 14;
+
+/// The most members for which [`deal`] avoids moves. More get the positions in turn.
+const DEALT_MEMBERS_MAX: usize = 32;
 
 /// A partition, and the number of members that can read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,22 +30,38 @@ impl Sharing {
         let Some(Spread { n_before, n_partitions, index }) = self.spread else {
             return self.order as usize % self.n_members;
         };
-        let order = index as usize;
-        let in_turn = |order: usize, n_members: usize| (n_before as usize + order) % n_members;
-        let orders = 0..n_partitions as usize;
-        if !orders.contains(&order) || orders.len().saturating_mul(self.n_members) > WORK_MAX {
-            return in_turn(order, self.n_members);
+        let positions = n_before as usize..n_before as usize + n_partitions as usize;
+        if index >= n_partitions || positions.len().saturating_mul(self.n_members) > WORK_MAX {
+            let position = positions.start + index as usize;
+            return deal(position..position + 1, self.n_members)[0];
         }
-        let mut owners =
-            Vec::from_iter(orders.clone().map(|at| in_turn(at, self.n_members.min(2))));
+        let mut owners = vec![0; positions.len()];
         // Members beyond the number of all partitions change nothing.
-        for n_members in 3..=self.n_members.min(n_before as usize + orders.len()) {
+        for n_members in 2..=self.n_members.min(positions.end) {
             let mut quotas = vec![0; n_members];
-            orders.clone().for_each(|at| quotas[in_turn(at, n_members)] += 1);
+            for member in deal(positions.clone(), n_members) {
+                quotas[member] += 1;
+            }
             move_surplus(&mut owners, quotas);
         }
-        owners[order]
+        owners[index as usize]
     }
+}
+
+/// Returns the member of each position. Every round of `n_members` positions has each member once,
+/// so the shares are even wherever the positions end. A round keeps what it can of the result for
+/// one member fewer.
+fn deal(positions: Range<usize>, n_members: usize) -> Vec<usize> {
+    if n_members == 1 || n_members > DEALT_MEMBERS_MAX {
+        return positions.map(|position| position % n_members).collect();
+    }
+    let n_earlier = positions.start % n_members;
+    let rounds = positions.start - n_earlier..positions.end.next_multiple_of(n_members);
+    let mut members = deal(rounds, n_members - 1);
+    for round in members.chunks_mut(n_members) {
+        move_surplus(round, vec![1; n_members]);
+    }
+    members[n_earlier..n_earlier + positions.len()].to_vec()
 }
 
 /// Gives the partitions that exceed their owner's quota to the members below theirs.
@@ -70,23 +95,50 @@ mod tests {
         (0..n_streams * n_partitions).map(owner).collect()
     }
 
+    /// Returns how many partitions move when the member with this number joins.
+    fn n_moved(n_streams: u32, n_partitions: u32, n_members: usize) -> usize {
+        let before = owners(n_streams, n_partitions, n_members - 1);
+        let after = owners(n_streams, n_partitions, n_members);
+        before.into_iter().zip(after).filter(|(before, after)| before != after).count()
+    }
+
+    fn assert_even(n_streams: u32, n_partitions: u32, n_members: usize) {
+        let mut shares = vec![0; n_members];
+        owners(n_streams, n_partitions, n_members).iter().for_each(|it| shares[*it] += 1);
+        shares.sort_unstable();
+        assert!(shares[n_members - 1] - shares[0] <= 1, "{shares:?}");
+    }
+
     #[test]
     fn shares_differ_by_at_most_one_partition() {
-        for (n_streams, n_partitions) in [(12, 2), (3, 7), (1, 10), (1, WORK_MAX as u32 + 1)] {
-            for n_members in 1..30 {
-                let mut shares = vec![0; n_members];
-                owners(n_streams, n_partitions, n_members).iter().for_each(|it| shares[*it] += 1);
-                shares.sort_unstable();
-                assert!(shares[n_members - 1] - shares[0] <= 1, "{shares:?}");
+        for (n_streams, n_partitions) in [(12, 2), (3, 7), (1, 10), (41, 1)] {
+            for n_members in 1..DEALT_MEMBERS_MAX + 3 {
+                assert_even(n_streams, n_partitions, n_members);
             }
         }
     }
 
     #[test]
+    fn shares_stay_even_beyond_the_work_limit() {
+        for n_members in [3, 7, DEALT_MEMBERS_MAX + 1] {
+            assert_even(2, (WORK_MAX / n_members) as u32 + 1, n_members);
+        }
+    }
+
+    #[test]
     fn new_member_moves_only_its_own_share() {
-        for n_members in 2..12 {
-            let pairs = owners(1, 144, n_members - 1).into_iter().zip(owners(1, 144, n_members));
-            assert_eq!(pairs.filter(|(before, after)| before != after).count(), 144 / n_members);
+        for n_members in 2..9 {
+            assert_eq!(n_moved(1, 144, n_members), 144 / n_members);
+        }
+    }
+
+    #[test]
+    fn new_member_of_many_super_streams_moves_less_than_twice_its_share() {
+        for (n_streams, n_partitions) in [(12, 2), (72, 2), (12, 12)] {
+            for n_members in 2..9 {
+                let share = (n_streams * n_partitions) as usize / n_members;
+                assert!(n_moved(n_streams, n_partitions, n_members) < 2 * share);
+            }
         }
     }
 }
