@@ -201,7 +201,7 @@ impl StreamDelivery {
             }
             StreamCall::StartReading { member, start } => {
                 let Some(offset) = resolve(log, *start, fx) else { return Ok(None) };
-                self.start_offered_member(log, *member, offset, now, fx);
+                self.start_offered_member(log, *member, *start, offset, now, fx);
                 StreamAnswer::Done
             }
             StreamCall::KeepAlive { member } => {

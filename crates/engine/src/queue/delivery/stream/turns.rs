@@ -210,11 +210,13 @@ impl StreamDelivery {
         }
     }
 
-    /// Starts a member that has answered its activation. Any other is ignored.
+    /// Starts a member that has answered its activation with `asked`, which the stream has resolved
+    /// to `offset`. Any other is ignored.
     pub(super) fn start_offered_member(
         &mut self,
         log: &mut Log,
         member: ConsumerId,
+        asked: Start,
         offset: u64,
         now: Timestamp,
         fx: &mut Effects,
@@ -222,6 +224,10 @@ impl StreamDelivery {
         let is_offered = self.groups.standing(member) == Some(Standing::Offered);
         if is_offered && self.consumers.as_ref().is_some_and(|all| all.running(member).is_some()) {
             self.start_member(log, member, StreamOffset::At(offset), now);
+            // Clients without a stored offset ask for 0.
+            if let Start::Offset(expected @ 1..) = asked {
+                self.groups.note_jump(member, expected, offset);
+            }
             self.review_groups(log, now, fx);
         }
     }

@@ -421,6 +421,19 @@ fn group_that_continues_elsewhere_than_at_its_offset_is_reported() {
 }
 
 #[test]
+fn stream_client_that_continues_elsewhere_than_it_asks_is_reported() {
+    let overtaken = vec!["stream.group_overtaken"];
+    let ahead = vec!["stream.group_ahead"];
+    for (asked, events) in [(0, vec![]), (1, overtaken), (3, vec![]), (9, vec![]), (10, ahead)] {
+        let mut bench = Bench::with_messages(9);
+        bench.ask(StreamCall::Truncate { before: Start::Offset(3) }).unwrap();
+        bench.join(member(1, Mode::Client, None)).unwrap();
+        bench.start(1, Start::Offset(asked));
+        assert_eq!(bench.incidents(), events, "{asked}");
+    }
+}
+
+#[test]
 fn offset_is_reset_only_while_the_group_has_no_members() {
     let mut bench = Bench::with_messages(5);
     let from_next = Mode::Acks { first: Start::Next };
