@@ -8,6 +8,7 @@ use leveret_codec::ReplyCode;
 use leveret_frontend::connection::{LoginFailure, Operations};
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::{Access, Answer, stream};
+use leveret_model::counter::Counter;
 use leveret_model::limits::STREAM_REFERENCE_BYTES_MAX;
 use leveret_model::queue::tracking::StreamCall;
 use leveret_model::{ChannelKey, Permission};
@@ -110,7 +111,12 @@ impl Session {
                 let call = StreamCall::StoreOffset { reference: reference.into(), offset };
                 match self.authorized(cx, |it, cx| it.queries.ask(None, stream, call.clone(), cx)) {
                     Ok(progress) => return Ok(progress),
-                    Err(refusal) => cx.log(key::STORE_OFFSET, refusal),
+                    Err(refusal) => {
+                        if refusal.code != Code::NoStream {
+                            cx.broker.environment().counters.add(Counter::StreamOffsetsRefused, 1);
+                        }
+                        cx.log(key::STORE_OFFSET, refusal);
+                    }
                 }
             }
             Command::Request(id, Request::SaslAuthenticate { mechanism: name, response }) => {

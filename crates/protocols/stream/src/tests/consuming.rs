@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_frontend::contract::{Broker as _, Protocol as _};
 use leveret_frontend::memory::{MemoryBudget, MemoryUse};
 use leveret_frontend::{Output, encode_address};
+use leveret_model::counter::Counter;
 use leveret_model::{Body, NewRecord};
 
 use super::*;
@@ -238,6 +239,15 @@ fn query_sees_the_last_of_more_stores_than_may_be_open() {
     let stores = (1..=n_stores).flat_map(|offset| named().u64(offset).frame(key::STORE_OFFSET, 1));
     world.send(client, &stores.collect::<Vec<_>>());
     assert_eq!(world.call(client, key::QUERY_OFFSET, named()), code(Code::Ok).u64(n_stores));
+}
+
+#[test]
+fn offset_that_its_user_may_not_store_is_counted() {
+    let mut world = World::default();
+    let client = with_stream(&mut world, "");
+    world.node.permit(".*", ".*", "");
+    world.send(client, &fields().text("billing").text("s").u64(1).frame(key::STORE_OFFSET, 1));
+    assert_eq!(world.node.environment.counters.get(Counter::StreamOffsetsRefused), 1);
 }
 
 #[test]
