@@ -20,9 +20,16 @@ use std::sync::Arc;
 pub struct PlannedCopy {
     /// The queue.
     pub queue: QueueId,
-    change: Option<(Change, &'static dyn RuleReader)>,
-    /// Why the copy is a dead letter.
-    reason: Option<Reason>,
+    difference: Difference,
+}
+
+/// How a copy differs from its original.
+#[derive(Clone, Debug)]
+enum Difference {
+    /// An action changes it. With a reason, the result is a dead letter.
+    Changed { change: Change, reader: &'static dyn RuleReader, reason: Option<Reason> },
+    /// It is a dead letter.
+    Dead(Reason),
 }
 
 /// An action that has succeeded on a message. It gives the same result each time.
@@ -50,40 +57,54 @@ impl Change {
         })
     }
 
-    fn repeat(&self, reader: &dyn RuleReader, input: &RuleInput<'_>) -> RuleCopy {
+    fn repeat(
+        &self,
+        reader: &dyn RuleReader,
+        original: &NewRecord<'_>,
+        sections: Sections<'_>,
+    ) -> RuleCopy {
+        let routed_at = Timestamp(self.context.now_ms.cast_unsigned());
+        let input = RuleInput::new(original, sections, routed_at);
         let mut result = Err(Fault::Types);
-        reader.read(input, &mut |message| result = act(&self.action, message, self.context));
+        reader.read(&input, &mut |message| result = act(&self.action, message, self.context));
         result.unwrap_or_else(|fault| unreachable!("routing has tried the action: {fault}"))
     }
 }
 
 impl PlannedCopy {
     pub(crate) fn changed(queue: QueueId, change: Change, reader: &'static dyn RuleReader) -> Self {
-        Self { queue, change: Some((change, reader)), reason: None }
+        Self { queue, difference: Difference::Changed { change, reader, reason: None } }
     }
 
     pub(crate) fn dead_letter(queue: QueueId, reason: Reason) -> Self {
-        Self { queue, change: None, reason: Some(reason) }
+        Self { queue, difference: Difference::Dead(reason) }
     }
 
     /// Makes the copy a dead letter for another queue.
-    pub(crate) fn divert(&mut self, queue: QueueId, reason: Reason) {
+    pub(crate) fn divert(&mut self, queue: QueueId, why: Reason) {
         self.queue = queue;
-        self.reason = Some(reason);
+        match &mut self.difference {
+            Difference::Changed { reason, .. } => *reason = Some(why),
+            Difference::Dead(reason) => *reason = why,
+        }
     }
 
     /// Whether an action's result has no session id.
     pub(crate) fn lacks_session(&self) -> bool {
-        self.change.as_ref().is_some_and(|(change, _)| !change.has_session)
+        matches!(&self.difference, Difference::Changed { change, .. } if !change.has_session)
     }
 
     /// Returns about how many bytes it has beyond the properties and sections of its original.
     #[must_use]
     pub fn growth(&self, properties: &[u8], sections: Sections<'_>) -> usize {
-        let len = self.change.as_ref().map_or(0, |(change, _)| change.len);
-        let reason =
-            self.reason.as_ref().map_or(0, |it| it.summary().len() + it.description().len());
-        len.saturating_sub(properties.len() + sections.as_bytes().len()) + reason
+        let text_len = |reason: &Reason| reason.summary().len() + reason.description().len();
+        match &self.difference {
+            Difference::Changed { change, reason, .. } => {
+                let original_len = properties.len() + sections.as_bytes().len();
+                change.len.saturating_sub(original_len) + reason.as_ref().map_or(0, text_len)
+            }
+            Difference::Dead(reason) => text_len(reason),
+        }
     }
 
     /// Makes the copy.
@@ -92,14 +113,15 @@ impl PlannedCopy {
     /// The action fails, because this is not the message that was routed.
     #[must_use]
     pub fn make(&self, original: &NewRecord<'_>, sections: Sections<'_>) -> RuleCopy {
-        let now = self.change.as_ref().map_or(0, |(change, _)| change.context.now_ms);
-        let input = RuleInput::new(original, sections, Timestamp(now.cast_unsigned()));
-        let changed = self.change.as_ref().map(|(change, reader)| change.repeat(*reader, &input));
-        match (changed, &self.reason) {
-            (Some(copy), None) => copy,
-            (Some(copy), Some(why)) => RuleCopy::dead(&copy.properties, copy.sections.view(), why),
-            (None, Some(why)) => RuleCopy::dead(original.properties, sections, why),
-            (None, None) => unreachable!("a copy differs from its original"),
+        match &self.difference {
+            Difference::Changed { change, reader, reason } => {
+                let copy = change.repeat(*reader, original, sections);
+                match reason {
+                    Some(why) => RuleCopy::dead(&copy.properties, copy.sections.view(), why),
+                    None => copy,
+                }
+            }
+            Difference::Dead(why) => RuleCopy::dead(original.properties, sections, why),
         }
     }
 
