@@ -271,6 +271,13 @@ impl Screening {
     pub fn n_answers(&self, n_queues: usize) -> usize {
         if self.ticket.is_some() { 1 } else { n_queues }
     }
+
+    /// Tells the node that the message reaches no queue after all.
+    pub(crate) fn abandon(&self, broker: &mut impl Broker) {
+        if let Some(ticket) = self.ticket {
+            broker.track(ticket, 0, None);
+        }
+    }
 }
 
 /// Fails below the feature level of [`ask`].

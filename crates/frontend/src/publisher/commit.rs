@@ -398,9 +398,7 @@ fn publish_one<B: Broker>(
     let found = Destinations::of(stored, route, Screening::default(), client, broker, now);
     let screening = found.screening;
     if found.is_refused {
-        if let Some(ticket) = screening.ticket {
-            broker.track(ticket, 0, None);
-        }
+        screening.abandon(broker);
         hooks.refuse();
         return 0;
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::rules::{PlannedCopy, RuleInput};
 use leveret_model::record::sections::SectionsBuf;
-use leveret_model::topology::RouteDependencies;
+use leveret_model::topology::{RouteDependencies, Vhost};
 use leveret_model::{
     BrokerError, ChannelKey, Exchange, NewRecord, Permission, QueueId, Record, ResourceName,
     Routable, RouteDecision, Routed, Timestamp,
@@ -107,15 +107,12 @@ impl Publisher {
         }
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, &self.routes, routed, context)?;
-        // Only now is it known by how much the actions of rules enlarge their copies. A recent
-        // history on the route has kept the message already.
+        // Only now is it known by how much the actions of rules enlarge their copies.
         if !routed.copies().is_empty()
             && let Err(error) =
                 check_fan_out(&record, routed.queues().len(), routed.copies(), context.broker)
         {
-            if let Some(ticket) = screening.ticket {
-                context.broker.track(ticket, 0, None);
-            }
+            screening.abandon(context.broker);
             return Err(error.into());
         }
         let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
@@ -143,9 +140,7 @@ impl Publisher {
             self.routes.insert(key, &targets, exchange, dependencies);
         }
         if routed.is_refused() {
-            if let Some(ticket) = screening.ticket {
-                context.broker.track(ticket, 0, None);
-            }
+            screening.abandon(context.broker);
             self.refuse(message, &record, context);
         } else if !routed.copies().is_empty() {
             self.enqueue_with_copies(
@@ -369,10 +364,9 @@ fn route<B: Broker, H: PublishHooks>(
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
     let input = || RuleInput::new(record, context.broker.sections(), context.now);
-    // A refusal must come before a stateful exchange keeps the message or its key.
+    // A refusal must come before a recent history keeps the message.
     if let Some(vhost) = access.vhost()
-        && check_fan_out(record, vhost.n_queues() + vhost.n_bindings(), &[], context.broker)
-            .is_err()
+        && may_copy_too_much(vhost, &name, record, context.broker)
         && vhost.route_with(&name, &routable, input, |_| RouteDecision::Route, routed)
     {
         check_fan_out(record, routed.queues().len(), routed.copies(), context.broker)?;
@@ -386,6 +380,19 @@ fn route<B: Broker, H: PublishHooks>(
     };
     let traced = context.client.is_traced(&topology);
     Ok(RouteFacts { traced, is_tailed, screening, dependencies })
+}
+
+/// Returns whether it takes a trial routing to tell if a message's copies fit the memory. The rules
+/// of a topic can enlarge them, so their number does not tell.
+fn may_copy_too_much(
+    vhost: &Vhost,
+    exchange: &str,
+    record: &NewRecord<'_>,
+    broker: &impl Broker,
+) -> bool {
+    let n_copies_max = vhost.n_queues() + vhost.n_bindings();
+    check_fan_out(record, n_copies_max, &[], broker).is_err()
+        || vhost.may_pass_history_and_topic(exchange)
 }
 
 /// Returns the queues that match topics by their levels, and that this topic reaches.

@@ -2,13 +2,13 @@
 //! exist.
 
 use super::binding_watch::{BindingPattern, BindingWatch};
-use super::vhost::Vhost;
+use super::vhost::{ExchangeEntry, Vhost};
 use super::{Changes, Topology};
 use crate::command::{BindingSpec, Change, Destination, Outcome};
 use crate::error::{BrokerError, ResourceName};
-use crate::exchange::Index;
 use crate::exchange::check::{self, BindingCheck};
 use crate::exchange::targets::Target;
+use crate::exchange::{ExchangeKind, Index};
 use crate::footprint;
 use crate::slab::Slab;
 use foldhash::HashMap;
@@ -196,8 +196,16 @@ impl Vhost {
             Index::Direct(index) => index.n_keys().saturating_sub(1),
             _ => 0,
         };
-        let goes_on = entry.n_to_exchanges > 0 || entry.meta.alternate.is_some();
-        entry.outgoing.len() - n_other_keys + if goes_on { ONWARD_QUEUES } else { 0 }
+        entry.outgoing.len() - n_other_keys + if entry.leads_on() { ONWARD_QUEUES } else { 0 }
+    }
+
+    /// Returns whether a route from this exchange may pass both a recent history and a topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_pass_history_and_topic(&self, exchange: &str) -> bool {
+        self.n_recent_histories > 0
+            && self.n_topics > 0
+            && self.exchanges.get(exchange).is_some_and(ExchangeEntry::leads_on)
     }
 
     /// Returns the bindings to an exchange.
@@ -375,9 +383,8 @@ impl Vhost {
         let mut candidates = vec![exchange];
         let mut n = 0;
         while let Some(exchange) = candidates.pop() {
-            let unused = |entry: &super::vhost::ExchangeEntry| {
-                entry.meta.auto_delete && entry.outgoing.is_empty()
-            };
+            let unused =
+                |entry: &ExchangeEntry| entry.meta.auto_delete && entry.outgoing.is_empty();
             let Some(entry) = self.exchanges.at(exchange).filter(|entry| unused(entry)) else {
                 continue;
             };
@@ -406,6 +413,8 @@ impl Vhost {
         let upstream =
             incoming.into_iter().filter_map(|slot| self.drop_binding(slot, changes)).collect();
         self.exchanges.remove(&meta.name);
+        self.n_topics -= usize::from(meta.has_rules());
+        self.n_recent_histories -= usize::from(meta.kind == ExchangeKind::RecentHistory);
         self.object_bytes -= footprint::object(&meta.arguments);
         changes.push(Change::ExchangeRemoved(meta));
         upstream
