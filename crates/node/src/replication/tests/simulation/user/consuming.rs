@@ -1,5 +1,6 @@
 //! [`Consuming`]: a client's consumer, gets and deliveries.
 
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::{QueueId, Value};
 use rand::Rng;
 
@@ -102,7 +103,10 @@ impl Consuming {
         trace!(scene, "c{} cancels", line.name);
         consumer.phase = Phase::Cancelling;
         consumer.end(scene);
-        if let Some(member) = consumer.member() {
+        // From level 4 on, a cancelled member keeps its turn until it has settled its deliveries.
+        if let Some(member) = consumer.member()
+            && scene.world.metadata().feature_level() < FeatureLevel::V4
+        {
             scene.streams.dismissed(member);
         }
         line.wire.cancel(&mut line.socket);
