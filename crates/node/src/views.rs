@@ -204,8 +204,7 @@ impl NodeViews {
                 no_ack: consumer.spec.no_ack,
                 exclusive: consumer.spec.exclusive,
                 active: consumer.active,
-                alone: queue.settings().single_active_consumer
-                    || consumer.spec.arguments.contains_key(MEMBER_ARGUMENT),
+                alone: queue.settings().single_active_consumer || consumer.spec.is_group_member(),
                 prefetch: consumer.spec.prefetch,
                 unacked: consumer.unacked,
                 timeout_ms,

@@ -1,6 +1,7 @@
 //! The parameters with which a consumer starts and ends.
 
 use crate::ids::{ChannelKey, ConsumerId};
+use crate::queue::membership::MEMBER_ARGUMENT;
 use crate::queue::{ChannelCredit, StreamRead};
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,15 @@ pub struct ConsumerSpec {
     pub arguments: Table,
     /// The name of the consuming user, for display.
     pub user: Arc<str>,
+}
+
+impl ConsumerSpec {
+    /// Returns whether it is a member of a stream's group.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_group_member(&self) -> bool {
+        self.arguments.contains_key(MEMBER_ARGUMENT)
+    }
 }
 
 /// When the next single active consumer takes over from one that is cancelled.

@@ -5,7 +5,6 @@ use std::task::Poll;
 
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyResponse, RemoteConsumerSpec, SettledRange};
-use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{
     BrokerError, ConsumerId, ConsumerSpec, HandOver, QueueId, Resumed, SeqRange, StreamOffset,
@@ -147,7 +146,7 @@ impl ConsumerHandler {
             let resumed = resumed.unwrap_or_default();
             // A stream's consumer restarts at the offset that its origin sends. Only the member of
             // a group has more state.
-            let restarts = queue.is_stream() && !spec.arguments.contains_key(MEMBER_ARGUMENT);
+            let restarts = queue.is_stream() && !spec.is_group_member();
             let held = if restarts { &[] } else { resumed.held };
             let lost = consumers.subscribe(id, &cell, epoch, held).unwrap_or_default();
             if restarts {

@@ -22,7 +22,6 @@ use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState as Liveness};
 use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
-use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::{
     Behaviour, ConsumerId, ConsumerWait, Effects, HandOver, Holder, Queue, QueueId, QueueKind,
     SeqRange, Settle, Settlement, Timestamp,
@@ -475,7 +474,7 @@ impl RollCallDriver {
 }
 
 fn is_member(stream: &Queue, consumer: ConsumerId) -> bool {
-    stream.consumer(consumer).is_some_and(|it| it.spec.arguments.contains_key(MEMBER_ARGUMENT))
+    stream.consumer(consumer).is_some_and(|it| it.spec.is_group_member())
 }
 
 /// Requeues the messages that were sent to a node which does not hold them.
