@@ -1,6 +1,7 @@
 //! Leases and voters in clusters of real Raft nodes over loopback.
 
 use super::*;
+use crate::consensus::{EntryTimes, LogCommand};
 use crate::liveness::LEASE_MS;
 
 /// A state machine whose `apply` blocks while the test holds `gate`.
@@ -78,4 +79,47 @@ fn dead_voter_is_replaced_by_a_learner_and_returns_as_a_learner() {
     cluster.stop(2);
     cluster.stop(3);
     cluster.running(1).execute(declare("replaced"));
+}
+
+/// A state machine that remembers the times of its latest topology entry.
+struct Timed {
+    node: Arc<Node>,
+    times: Mutex<Option<EntryTimes>>,
+}
+
+impl StateMachine for Timed {
+    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+        self.node.offer(command, now)
+    }
+    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+        self.node.apply(entry, from, now)
+    }
+    fn apply_command(&self, command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult {
+        let result = self.node.apply_command(command, from, times);
+        if matches!(result, ApplyResult::Topology(_)) {
+            *self.times.lock() = Some(times);
+        }
+        result
+    }
+    fn snapshot(&self) -> StateSnapshot {
+        self.node.snapshot()
+    }
+    fn restore(&self, state: &StateSnapshot, now: Timestamp) {
+        self.node.restore(state, now);
+    }
+    fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
+        self.node.with_metadata(read);
+    }
+}
+
+#[test]
+fn member_applies_an_entry_at_its_own_time_and_dates_it_by_the_proposal() {
+    let cluster = Cluster::new(1, Release::New);
+    let running = cluster.running(1);
+    let timed = Arc::new(Timed { node: Arc::clone(&running.node), times: Mutex::default() });
+    running.consensus.shared.attach(Arc::downgrade(&timed) as _);
+    let earlier = Timestamp(NOW.0 / 2);
+    assert!(running.consensus.propose(declare("q"), earlier, Box::new(drop)).is_none());
+    let times = cluster.wait("the entry is applied", async || *timed.times.lock());
+    assert_eq!((times.proposed_at, times.now), (earlier, NOW));
 }
