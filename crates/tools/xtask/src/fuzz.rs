@@ -9,18 +9,12 @@ use crate::process;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Duration of each target's run, in seconds.
-    #[arg(long, default_value = "20")]
-    seconds: String,
-    /// The seed of the generated inputs.
-    #[arg(long, default_value = "1")]
-    seed: String,
-    /// The targets to run; all by default.
-    targets: Vec<String>,
+    /// The fuzzer's `--seconds`, `--seed` and targets; `cargo xtask fuzz -- --help` lists them.
+    #[arg(allow_hyphen_values = true)]
+    arguments: Vec<String>,
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
     let mut fuzzer = process::cargo(checkout.root(), &["run", "--example", "fuzz", "--"]);
-    fuzzer.args(["--seconds", &options.seconds, "--seed", &options.seed]);
-    process::show(fuzzer.args(&options.targets))
+    process::show(fuzzer.args(&options.arguments))
 }
