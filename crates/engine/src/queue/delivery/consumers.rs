@@ -529,11 +529,12 @@ impl Consumers {
         }
     }
 
-    /// Resets the unacknowledged count of every consumer, including cancelled ones, because their
-    /// messages are ready again.
-    pub(in crate::queue) fn clear_unacked(&mut self) {
+    /// Resets the unacknowledged count of every consumer but those in `except`, including cancelled
+    /// ones, because their messages are ready again.
+    pub(in crate::queue) fn clear_unacked(&mut self, except: &BTreeSet<ConsumerId>) {
         for key in 0..self.entries.len() as u32 {
-            let has = self.get(key).map_or(0, |consumer| consumer.unacked);
+            let consumer = self.get(key).filter(|it| !except.contains(&it.spec.id));
+            let has = consumer.map_or(0, |consumer| consumer.unacked);
             if has > 0 {
                 self.note_settled(key, has);
             }

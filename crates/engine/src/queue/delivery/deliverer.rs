@@ -14,6 +14,7 @@ use crate::queue::storage::ops::DiskFootprint;
 use crate::queue::storage::paging::Pager;
 use crate::settings::EffectiveSettings;
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 
 /// The delivery of a queue. Its kind never changes.
 #[derive(Debug)]
@@ -173,9 +174,15 @@ impl Deliverer {
     /// would count twice against its consumer's prefetch, but be settled only once.
     pub(in crate::queue) fn end_term(&mut self) {
         self.with_work(WorkDelivery::end_term);
+        // The members of a stream's groups keep theirs, and with them their turns.
+        let members = match self {
+            Self::Work(_) => Vec::new(),
+            Self::Stream(stream) => stream.held_by_members(),
+        };
+        let members = BTreeSet::from_iter(members.into_iter().map(|(id, _)| id));
         let consumers = self.consumer_slot();
         if let Some(consumers) = consumers {
-            consumers.clear_unacked();
+            consumers.clear_unacked(&members);
         }
         consumers.take_if(|consumers| consumers.is_vacant());
     }

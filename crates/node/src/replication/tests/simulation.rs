@@ -148,6 +148,22 @@ fn group_gets_marked_repeats_after_a_reset_has_lost_a_requeue() {
 }
 
 #[test]
+fn group_gets_marked_repeats_after_its_first_offset_was_lost() {
+    let case = "1798997845247:Amqp10,MoveLeader,Requeue,StreamGroups,StreamQueue:0,1,3,5,6,7,8,9";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
+fn cancelled_member_keeps_its_turn_when_its_node_stops_leading() {
+    for case in [
+        "1798997845443:Amqp10,Cancel,MoveLeader,StreamGroups,StreamQueue:9,18,24,26,46,56,92",
+        "1798997845490:Cancel,MoveLeader,StreamGroups,StreamQueue:3,7,11,19,34,43,49,50",
+    ] {
+        assert_eq!(simulate(&case.parse().unwrap(), false).violation, None, "{case}");
+    }
+}
+
+#[test]
 fn removal_sent_with_the_login_is_refused_once_it_is_late() {
     let mut case = Case::of(1_798_831_000_938);
     let mut options = Plan::of(&case).options;

@@ -48,6 +48,13 @@ impl StreamDelivery {
         if let Some(membership) = membership {
             if membership.mode != Mode::Client {
                 adopted.extend_from_slice(resumed.held);
+                let references = &log.tables.expect_stream().references;
+                if membership.standing != Standing::Waiting
+                    && references.offset(&membership.group).is_none()
+                {
+                    // The group's first offset is lost with its leader, so no takeover marks these.
+                    self.groups.mark_repeats(&membership.group, 0..reader.next());
+                }
             }
             reader.is_held = true;
             self.groups.join(&spec, membership, reader.next(), &adopted, now);
@@ -223,8 +230,12 @@ impl StreamDelivery {
     ) {
         for settle in settles {
             let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
-            if self.groups.settle(settle) > 0 && is_requeue {
+            let n_held = self.groups.settle(settle);
+            if n_held > 0 && is_requeue {
                 sample_requeue(log, self.consumers.as_deref(), settle, now);
+            }
+            if !log.replica.is_leader() {
+                self.free_prefetch(settle.consumer, n_held);
             }
         }
         self.review_groups(log, now, fx);
