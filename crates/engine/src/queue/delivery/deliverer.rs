@@ -171,10 +171,10 @@ impl Deliverer {
     }
 
     /// Forgets the unacknowledged messages, which all become ready. Otherwise a redelivered message
-    /// would count twice against its consumer's prefetch, but be settled only once.
+    /// would count twice against its consumer's prefetch, but be settled only once. The members of
+    /// a stream's groups keep theirs, and with them their turns.
     pub(in crate::queue) fn end_term(&mut self) {
         self.with_work(WorkDelivery::end_term);
-        // The members of a stream's groups keep theirs, and with them their turns.
         let members = match self {
             Self::Work(_) => Vec::new(),
             Self::Stream(stream) => stream.held_by_members(),

@@ -53,7 +53,7 @@ impl StreamDelivery {
                     && references.offset(&membership.group).is_none()
                 {
                     // The group's first offset is lost with its leader, so no takeover marks these.
-                    self.groups.mark_repeats(&membership.group, 0..reader.next());
+                    self.groups.mark_repeats(&membership.group, 0..log.offsets().1);
                 }
             }
             reader.is_held = true;
@@ -255,7 +255,7 @@ impl StreamDelivery {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if ranges.is_empty() || !log.replica.is_leader() {
+        if ranges.is_empty() {
             return;
         }
         let requeue = |&range: &SeqRange| Settle { consumer, range, how: Settlement::Requeue };

@@ -503,6 +503,28 @@ fn message_whose_requeue_was_lost_is_marked_unlike_one_that_never_arrived() {
 }
 
 #[test]
+fn backlog_is_marked_if_the_first_offset_was_lost_with_its_leader() {
+    let mut bench = Bench::with_messages(4);
+    bench.fail_over();
+    bench.resume(resuming(member(1, ACKS, None), Standing::Reading, 2), &[]);
+    bench.end_roll_call();
+    assert_eq!(bench.take_repeats(1), [(2, 0), (3, 0)]);
+}
+
+#[test]
+fn follower_forgets_a_cancelled_member_whose_deliveries_are_lost() {
+    let mut bench = Bench::with_messages(2);
+    bench.join(member(1, ACKS, None)).unwrap();
+    bench.take(1);
+    bench.cancel(1);
+    bench.queue.step_down(&mut bench.fx);
+    assert_eq!(bench.queue.leaving_members().len(), 1);
+    let (id, held) = bench.queue.held_by_members().remove(0);
+    bench.queue.release_taken(Some(id), &held, bench.now, &mut bench.fx);
+    assert!(bench.queue.leaving_members().is_empty());
+}
+
+#[test]
 fn two_members_that_resume_as_active_both_yield() {
     let mut bench = Bench::with_messages(10);
     bench.fail_over();
