@@ -398,7 +398,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: 'a has not stored the offsets of some stream clients'
-              description: 'They will read messages again. The log line "offset not stored" has the stream and the reason.'
+              description: 'They will read messages again. The log line "offset not stored" or "ACCESS_REFUSED" has the stream and the reason.'
 
   - interval: 1m
     input_series:

@@ -110,7 +110,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has not stored the offsets of some stream clients'
-          description: 'They will read messages again. The log line "offset not stored" has the stream and the reason.'
+          description: 'They will read messages again. The log line "offset not stored" or "ACCESS_REFUSED" has the stream and the reason.'
 
       - alert: LeveretMessagesDropped
         expr: increase(leveret_messages_dropped_total{reason=~"dead_letter_.*|delayed_unroutable|delivery_limit|refused|corrupt"}[5m]) > 0

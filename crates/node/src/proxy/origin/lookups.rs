@@ -77,6 +77,8 @@ struct Inner {
     /// The weight of each connection's lookups.
     weights: BTreeMap<(ConnectionId, Pool), u32>,
     writes: LatestWrites,
+    /// The failed stores of offsets. Their counter also has those that a protocol has refused.
+    n_refused_stores: u64,
 }
 
 struct Open {
@@ -498,7 +500,7 @@ impl Lookups {
     fn note_refused_store(&self, queue: QueueId, reference: &str, error: LookupError) {
         let Some(meta) = self.state.queue_meta(queue) else { return };
         let total = self.state.counters().add(Counter::StreamOffsetsRefused, 1);
-        if total.is_power_of_two() {
+        if self.inner.lock().count_refused_store().is_power_of_two() {
             let vhost = &*meta.vhost;
             let stream = &*meta.name;
             let reason = error.to_string();
@@ -516,6 +518,11 @@ impl Inner {
     fn next_step(&mut self) -> u64 {
         self.n_steps += 1;
         self.n_steps
+    }
+
+    fn count_refused_store(&mut self) -> u64 {
+        self.n_refused_stores += 1;
+        self.n_refused_stores
     }
 
     /// Records the step of a write. Returns `false` if a later one has replaced it.
