@@ -383,7 +383,8 @@ fn route<B: Broker, H: PublishHooks>(
 }
 
 /// Returns whether it takes a trial routing to tell if a message's copies fit the memory. The rules
-/// of a topic can enlarge them, so their number does not tell.
+/// of a topic can enlarge them, so their number does not tell. That doubles the cost of an uncached
+/// route, but only of one that may pass both a topic and a recent history.
 fn may_copy_too_much(
     vhost: &Vhost,
     exchange: &str,

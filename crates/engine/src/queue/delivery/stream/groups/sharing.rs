@@ -10,7 +10,8 @@ use std::ops::Range;
 use crate::queue::membership::Spread;
 
 /// The most partitions times members for which the moves within a super stream are minimised.
-/// Beyond it, the partitions are only dealt, which is as even.
+/// The work is about that times the members again. Beyond it, the partitions are only dealt, which
+/// is as even.
 const WORK_MAX: usize = 1 << 14;
 
 /// The most members for which [`deal`] avoids moves. More get the positions in turn.
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn new_member_moves_only_its_own_share() {
-        for n_members in 2..9 {
+        for n_members in 2..12 {
             assert_eq!(n_moved(1, 144, n_members), 144 / n_members);
         }
     }
