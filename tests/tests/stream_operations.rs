@@ -317,6 +317,28 @@ fn truncation_survives_a_kill_and_is_on_the_timeline() {
 }
 
 #[test]
+fn lag_listing_names_the_groups_outside_their_stream() {
+    let address = free_address();
+    let settings = [("LEVERET_STREAM_LISTEN", address.to_string())];
+    let Some(node) = Node::with(1, SECRET, &settings) else { return };
+    ctl(&node, "add_super_stream orders --partitions 1").unwrap();
+    let mut peer = StreamPeer::connect(address);
+    peer.publish("orders-0", "till");
+    peer.publish_batch(9, b"m");
+    for (group, offset) in [("behind", 1_u64), ("current", 9), ("wrong", 99)] {
+        peer.send(10, &[&string(group), &string("orders-0"), &offset.to_be_bytes()]);
+    }
+    ctl(&node, "truncate_stream orders-0 --before next").unwrap();
+
+    let expected = "note: group 'behind' of stream 'orders-0': 8 unread messages were removed\n\
+                    note: group 'wrong' of stream 'orders-0': the stored offset is 89 beyond \
+                    the end\n";
+    eventually("the listing has both notes", TIMEOUT, || {
+        (node.ctl(&["list_stream_lag"]).stderr == expected.as_bytes()).then_some(())
+    });
+}
+
+#[test]
 fn reset_says_when_it_has_created_the_group() {
     let Some(node) = Node::new(1, SECRET) else { return };
     ctl(&node, "add_super_stream orders --partitions 2").unwrap();

@@ -5,6 +5,7 @@ use super::{partitions, read_stream};
 use crate::failure::Failure;
 use crate::verbs::list::connection_pid;
 use crate::verbs::table::Table;
+use crate::verbs::workbench::print_note;
 use crate::verbs::{Options, path_segment};
 use clap::{Args, Subcommand};
 use leveret_api::{StreamGroup, StreamGroupMember, to_json};
@@ -122,10 +123,12 @@ pub(in crate::verbs) struct Group {
 impl StreamListVerb {
     pub(in crate::verbs) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         let vhost = path_segment(&options.vhost);
+        let mut notes = Vec::new();
         let (what, columns, rows) = match self {
             Self::ListStreamLag { stream, super_stream, reference } => {
                 let mut groups = groups_of(options, stream.as_ref(), super_stream.as_ref()).await?;
                 groups.retain(|group| reference.as_ref().is_none_or(|name| *name == group.name));
+                notes.extend(groups.iter().filter_map(out_of_range_note));
                 ("the lag of groups".to_owned(), LAG.to_vec(), groups.iter().map(lag_row).collect())
             }
             Self::ListStreamTracking { stream, offset, writer, .. } => {
@@ -173,6 +176,7 @@ impl StreamListVerb {
         };
         options.print_info(&format!("Listing {what} ..."));
         options.print_table(&Table::from_json(&Value::Array(rows), &columns));
+        notes.iter().for_each(|note| print_note(note));
         Ok(())
     }
 }
@@ -260,6 +264,17 @@ fn lag_row(group: &StreamGroup) -> Value {
     let mut row = to_json(group);
     row["lag_seconds"] = group.lag_ms.map(|ms| ms / 1000).into();
     row
+}
+
+/// Describes a stored offset outside its stream, for which the lag looks harmless.
+fn out_of_range_note(group: &StreamGroup) -> Option<String> {
+    let StreamGroup { name, stream, missed, ahead, .. } = group;
+    let fault = match (missed, ahead) {
+        (0, 0) => return None,
+        (_, 0) => format!("{missed} unread messages were removed"),
+        _ => format!("the stored offset is {ahead} beyond the end"),
+    };
+    Some(format!("group '{name}' of stream '{stream}': {fault}"))
 }
 
 fn group_row(group: &StreamGroup) -> Value {
