@@ -36,9 +36,10 @@ impl Sharing {
             let position = positions.start + index as usize;
             return deal(position..position + 1, self.n_members)[0];
         }
-        let mut owners = vec![0; positions.len()];
+        // Two members alternate, as below feature level 4.
+        let mut owners = deal(positions.clone(), self.n_members.min(2));
         // Members beyond the number of all partitions change nothing.
-        for n_members in 2..=self.n_members.min(positions.end) {
+        for n_members in 3..=self.n_members.min(positions.end) {
             let mut quotas = vec![0; n_members];
             for member in deal(positions.clone(), n_members) {
                 quotas[member] += 1;
@@ -116,6 +117,14 @@ mod tests {
             for n_members in 1..DEALT_MEMBERS_MAX + 3 {
                 assert_even(n_streams, n_partitions, n_members);
             }
+        }
+    }
+
+    #[test]
+    fn small_groups_share_as_the_stream_protocol_does() {
+        for (n_partitions, n_members) in [(3, 2), (10, 2), (3, 3), (4, 4), (3, 5)] {
+            let in_turn = (0..n_partitions as usize).map(|order| order % n_members);
+            assert_eq!(owners(1, n_partitions, n_members), Vec::from_iter(in_turn));
         }
     }
 
