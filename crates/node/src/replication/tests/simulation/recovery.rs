@@ -231,7 +231,7 @@ impl Run {
         let mut seats = vec![None; plan.queues.len()];
         streams.iter().for_each(|stream| self.scene.ledger.forget_acks(*stream));
         self.wait_until(2 * RECOVERY_MS, |run| {
-            run.consume_all(&mut seats);
+            run.consume_all(&mut seats)?;
             if let Some(stream) = streams.iter().find(|it| !run.scene.ledger.is_all_acked(**it)) {
                 return Err(format!("D1: stream {stream} lacks a confirmed message"));
             }
@@ -252,22 +252,25 @@ impl Run {
     }
 
     /// Consumes from each queue with the client in its seat, and completes the deferred messages.
-    fn consume_all(&mut self, seats: &mut [Option<usize>]) {
+    /// Fails if a queue had to be declared first, and so has no consumer yet.
+    fn consume_all(&mut self, seats: &mut [Option<usize>]) -> Result<(), String> {
+        let mut result = Ok(());
         for (queue, seat) in seats.iter_mut().enumerate() {
-            self.keep_consuming(queue, seat);
+            result = result.and(self.keep_consuming(queue, seat));
         }
         self.serve_all();
         numbers::drain(self);
+        result
     }
 
     /// Makes sure that a queue has a consumer, if it exists: its owner or the client in `seat`. A
     /// queue for which dead letters may wait is declared again.
-    fn keep_consuming(&mut self, queue: usize, seat: &mut Option<usize>) {
+    fn keep_consuming(&mut self, queue: usize, seat: &mut Option<usize>) -> Result<(), String> {
         let plan = &self.scene.plan.queues[queue];
         let node = self.scene.serving().first().and_then(|at| self.scene.world.node(*at));
         let exists = node.is_some_and(|node| node.find_queue("/", &plan.name).is_ok());
         if !exists && self.scene.plan.previous(queue).is_none() {
-            return;
+            return Ok(());
         }
         if plan.kind == Kind::Exclusive {
             let is_owner =
@@ -276,12 +279,15 @@ impl Run {
         } else if seat.is_none_or(|seat| self.users[seat].is_none()) {
             *seat = self.add_user();
         }
-        let Some(user) = seat.and_then(|seat| self.users[seat].as_mut()) else { return };
+        let Some(user) = seat.and_then(|seat| self.users[seat].as_mut()) else { return Ok(()) };
         if !exists {
             user.request(vec![Request::DeclareQueue(queue)], &mut self.scene);
-        } else if !user.consumes(queue) {
+            return Err(format!("L1: queue {queue} cannot be declared again"));
+        }
+        if !user.consumes(queue) {
             user.consume(queue, false, &mut self.scene);
         }
+        Ok(())
     }
 
     /// Checks that a new member lets each group of a stream process all its messages (S4).
@@ -356,7 +362,7 @@ impl Run {
         self.repeat_and_wait(seat, |target| matches!(target, Target::Exchange(_)));
         let mut seats = vec![None; self.scene.plan.queues.len()];
         self.wait_until(RECOVERY_MS, |run| {
-            run.consume_all(&mut seats);
+            run.consume_all(&mut seats)?;
             rest::check_queues_are_empty(&run.scene)
         });
     }
