@@ -10,7 +10,9 @@
 //! ```
 //!
 //! *Invariant:* only the leader drops a message, and only when every other replica has answered in
-//! the same attempt that it does not have it.
+//! the same attempt that it does not have it. A replica's own damaged chunk counts as such an
+//! answer only if the damage is older than the attempt. The others repair each other meanwhile, so
+//! a copy could otherwise move to one that has already answered.
 
 mod attempt;
 mod damage;
@@ -139,7 +141,7 @@ impl ChunkRepair {
             }
             RepairMessage::End { attempt, n_excerpts, is_exhaustive } if is_own(attempt) => {
                 let so_far = self.table.lock().attempt_mut(attempt.number).map(|attempt| {
-                    attempt.end_response(from, n_excerpts, is_exhaustive);
+                    attempt.end_response(from, n_excerpts, is_exhaustive, now);
                     attempt.clone()
                 });
                 if let Some(so_far) = so_far {
@@ -198,7 +200,7 @@ impl ChunkRepair {
             return self.table.lock().retry_later(key, now);
         }
         let donors = self.reachable_donors(cell);
-        let attempt = Attempt::new(key, &donors);
+        let attempt = Attempt::new(key, &donors, now);
         if donors.is_empty() {
             return self.conclude(&attempt, now);
         }
@@ -382,18 +384,14 @@ impl ChunkRepair {
     ) -> donor::ChunkRead {
         let known = self.table.lock().get(key);
         if let Some(damage) = known {
-            return donor::ChunkRead::Failed { is_lasting: damage.is_lasting() };
+            return donor::ChunkRead::Failed { is_lasting: damage.is_lasting(now) };
         }
         match store.read_chunk(&key) {
             Ok(data) => donor::ChunkRead::Intact(data),
             Err(error) => {
                 // Nothing retries a chunk that is not the queue's own.
                 let is_retried = self.report(cell, key, &error, now);
-                let is_lasting = match error.fault() {
-                    ReadFault::Corrupt => true,
-                    ReadFault::Unreadable => !is_retried,
-                    ReadFault::Transient => false,
-                };
+                let is_lasting = !is_retried && error.fault() != ReadFault::Transient;
                 donor::ChunkRead::Failed { is_lasting }
             }
         }

@@ -1,13 +1,19 @@
 //! [`Attempt`]: the responses of the other replicas to one request for a chunk's messages.
 
 use leveret_cluster::ids::NodeId;
+use leveret_engine::Timestamp;
 use leveret_engine::queue::storage::excerpt::Excerpt;
 use leveret_store::ChunkKey;
+
+/// The longest delay after a request at which a response proves that messages are absent, in
+/// milliseconds. A later one does not tell whether the node had them when the others answered.
+pub(super) const EXHAUSTIVE_RESPONSE_MS_MAX: u64 = 4_000;
 
 /// One round of asking for the messages of a chunk.
 #[derive(Clone)]
 pub(super) struct Attempt {
     pub(super) key: ChunkKey,
+    began_at: Timestamp,
     excerpts: Vec<Excerpt>,
     responses: Vec<Response>,
 }
@@ -29,9 +35,10 @@ enum ResponseState {
 }
 
 impl Attempt {
-    pub(super) fn new(key: ChunkKey, asked: &[NodeId]) -> Self {
+    pub(super) fn new(key: ChunkKey, asked: &[NodeId], now: Timestamp) -> Self {
         let open = |&node| Response { node, n_excerpts: 0, state: ResponseState::Open };
-        Self { key, excerpts: Vec::new(), responses: asked.iter().map(open).collect() }
+        let responses = asked.iter().map(open).collect();
+        Self { key, began_at: now, excerpts: Vec::new(), responses }
     }
 
     pub(super) fn excerpts(&self) -> &[Excerpt] {
@@ -46,9 +53,16 @@ impl Attempt {
     }
 
     /// Ends the response of a node that has sent `n_excerpts`.
-    pub(super) fn end_response(&mut self, from: NodeId, n_excerpts: usize, is_exhaustive: bool) {
+    pub(super) fn end_response(
+        &mut self,
+        from: NodeId,
+        n_excerpts: usize,
+        is_exhaustive: bool,
+        now: Timestamp,
+    ) {
+        let is_recent = now.since(self.began_at) <= EXHAUSTIVE_RESPONSE_MS_MAX;
         if let Some(response) = self.open_response(from) {
-            let is_whole = is_exhaustive && response.n_excerpts == n_excerpts;
+            let is_whole = is_exhaustive && is_recent && response.n_excerpts == n_excerpts;
             response.state =
                 if is_whole { ResponseState::Exhausted } else { ResponseState::Partial };
         }
@@ -77,16 +91,28 @@ mod tests {
 
     use super::*;
 
+    const KEY: ChunkKey = ChunkKey { slot: Slot(1), priority: 0, first_seq: 0, gcn: Gcn(1) };
+    const START: Timestamp = Timestamp(1_000);
+
     #[test]
     fn response_with_a_lost_excerpt_does_not_show_that_messages_are_absent() {
-        let key = ChunkKey { slot: Slot(1), priority: 0, first_seq: 0, gcn: Gcn(1) };
         let nodes = [1, 2, 3].map(NodeId);
-        let mut attempt = Attempt::new(key, &nodes);
-        attempt.end_response(nodes[0], 1, true);
-        attempt.end_response(nodes[1], 0, false);
+        let mut attempt = Attempt::new(KEY, &nodes, START);
+        attempt.end_response(nodes[0], 1, true, START);
+        attempt.end_response(nodes[1], 0, false, START);
         assert!(!attempt.is_answered());
-        attempt.end_response(nodes[2], 0, true);
+        attempt.end_response(nodes[2], 0, true, START);
         assert!(attempt.is_answered());
         assert_eq!(nodes.map(|node| attempt.has_exhausted(node)), [false, false, true]);
+    }
+
+    #[test]
+    fn late_response_does_not_show_that_messages_are_absent() {
+        let nodes = [1, 2].map(NodeId);
+        let mut attempt = Attempt::new(KEY, &nodes, START);
+        attempt.end_response(nodes[0], 0, true, START.plus(EXHAUSTIVE_RESPONSE_MS_MAX));
+        attempt.end_response(nodes[1], 0, true, START.plus(EXHAUSTIVE_RESPONSE_MS_MAX + 1));
+        assert!(attempt.is_answered());
+        assert_eq!(nodes.map(|node| attempt.has_exhausted(node)), [true, false]);
     }
 }

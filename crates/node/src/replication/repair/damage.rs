@@ -10,7 +10,7 @@ use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_engine::Timestamp;
 use leveret_store::{ChunkKey, ReadFault};
 
-use super::attempt::Attempt;
+use super::attempt::{Attempt, EXHAUSTIVE_RESPONSE_MS_MAX};
 use crate::state::{AT_ONCE, QueueCell};
 
 /// The most attempts of a node that wait for peers. Further chunks wait for their turn.
@@ -28,12 +28,14 @@ const SLOW_RETRY_MS: u64 = 8_000;
 
 /// For how long the reads of a chunk must fail before it counts as lost, in milliseconds.
 const READ_PATIENCE_MS: u64 = 5_000;
+const _: () = assert!(READ_PATIENCE_MS > EXHAUSTIVE_RESPONSE_MS_MAX, "see `Damage::is_lasting`");
 
 /// The same for a chunk that nothing waits for, where waiting costs nothing.
 pub(in crate::replication) const UNNEEDED_READ_PATIENCE_MS: u64 = 300_000;
 
-/// The age of a damage at which its wait for other nodes is logged, in milliseconds.
-const WARN_AFTER_MS: u64 = 3_000;
+/// The age of a damage at which its wait for other nodes is logged, in milliseconds. Healthy
+/// nodes have given their final answer by then.
+const WARN_AFTER_MS: u64 = READ_PATIENCE_MS + 3 * RETRY_MS;
 
 /// The state of one chunk that could not be read.
 #[derive(Clone)]
@@ -63,9 +65,10 @@ impl Damage {
         self.is_awaited || !self.lacking.is_empty()
     }
 
-    /// Returns whether another read is unlikely to succeed.
-    pub(super) fn is_lasting(&self) -> bool {
-        self.has_failed_for(READ_PATIENCE_MS)
+    /// Returns whether another read is unlikely to succeed, and the damage is older than any
+    /// attempt of a peer that would accept this as an exhaustive response.
+    pub(super) fn is_lasting(&self, now: Timestamp) -> bool {
+        self.has_failed_for(READ_PATIENCE_MS) && now.since(self.first_failure) >= READ_PATIENCE_MS
     }
 
     /// Returns whether to give up on the local copy.

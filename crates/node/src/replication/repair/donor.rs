@@ -21,7 +21,7 @@ use crate::state::{Holdings, NodeState, QueueCell, chunk_key};
 pub(super) enum ChunkRead {
     Intact(Bytes),
     Failed {
-        /// Whether another read is unlikely to succeed.
+        /// Whether the peer may count the chunk's messages as absent from this node.
         is_lasting: bool,
     },
 }

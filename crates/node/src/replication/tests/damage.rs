@@ -116,6 +116,21 @@ fn leader_waits_for_the_only_intact_replica_while_it_is_down() {
 }
 
 #[test]
+fn intact_copy_that_moves_during_an_attempt_is_found() {
+    let (mut world, queue) = stored(World::new(3, 2), true);
+    for of in [0, 1] {
+        harm(&mut world, of, queue, 20, Harm::FlippedBit);
+    }
+    // Machine 1 answers the leader and is then repaired, all before machine 2 is asked.
+    world.stall(0, 2, 1_500);
+    world.scrub(0);
+    world.run_until("machine 1 is repaired", |world| world.damaged_chunks(1, queue).is_empty());
+    assert_eq!(world.damaged_chunks(0, queue).len(), 1);
+    harm(&mut world, 2, queue, 20, Harm::FlippedBit);
+    assert_eq!((drain_for(&mut world, queue, 20_000), n_counted(&world)), (all_but(&[]), 0));
+}
+
+#[test]
 fn forgetting_the_awaited_node_ends_the_wait() {
     let (mut world, queue) = stored(World::new(3, 3), true);
     let (_, mut lost) = harm(&mut world, 0, queue, 20, Harm::FlippedBit);
