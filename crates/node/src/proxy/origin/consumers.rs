@@ -20,6 +20,7 @@ use leveret_frontend::contract::Event;
 use crate::events::Events;
 use crate::executor::QueueExecutor;
 use crate::proxy::leader::LeaderProxy;
+use crate::proxy::settlements::requeued;
 use crate::proxy::table::{Followed, ProxyTable, QueueProxy};
 use crate::remote::RemoteClients;
 use crate::state::{
@@ -337,6 +338,36 @@ impl ProxyConsumers {
         let mut state = proxy.state.lock();
         let message = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
         self.peers.send_frame(leader, Frame::Ask(epoch, message));
+    }
+
+    /// Reports that no client here uses a non-durable queue that was dropped because its node is
+    /// fenced. The queue lives on there. That node calls the roll when it returns, but this one may
+    /// have been so far behind in the Raft log that it has answered with its consumers.
+    pub(super) fn leave_fenced_home<'a>(
+        &self,
+        queue: QueueId,
+        consumers: impl Iterator<Item = &'a Arc<ProxyConsumer>>,
+        fetched: &RangeSet,
+    ) {
+        let Route::There(home, epoch) = self.peers.route(queue) else { return };
+        let is_fenced = queue.is_transient() && !self.peers.metadata().is_live(home);
+        if !is_fenced || !self.peers.uses_rosters() {
+            return;
+        }
+        // A roster releases only the messages of the consumers that it ends.
+        let how = SettleAction::Requeue;
+        let mut settles = Vec::new();
+        for range in ranges_of(fetched) {
+            settles.push(SettledRange { consumer: None, range, how });
+        }
+        for consumer in consumers.filter(|consumer| consumer.is_cancelled()) {
+            settles.extend(requeued(consumer.spec.id, &consumer.held()));
+        }
+        if !settles.is_empty() {
+            self.peers.send_request(home, ProxyRequest::Settle { queue, settles });
+        }
+        let message = ProxyRequest::Roster { queue, roster: Roster::default() };
+        self.peers.send_frame(home, Frame::Ask(epoch, message));
     }
 
     /// Answers a roll call. If consumers have yet to move to that leader, the resync sends the

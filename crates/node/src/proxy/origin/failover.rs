@@ -94,8 +94,8 @@ impl OriginFailover {
     /// settlements, unconfirmed publishes, consumers, open requests and the roster, in this order.
     pub(crate) fn resync(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         if self.state.is_deleted(proxy.id) {
-            // Do not contact the leader: it may not have applied the deletion yet, and must still
-            // find its consumers when it does.
+            // Do not resynchronize: the leader may not have applied the deletion yet, and must
+            // still find its consumers when it does.
             return self.requests.end_if_deleted(proxy, turn);
         }
         let _guard = self.proxies.lock_consumers();

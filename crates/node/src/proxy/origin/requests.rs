@@ -612,15 +612,16 @@ impl Requester {
         self.proxies.remove(proxy.id);
         let mut confirms = Vec::new();
         let mut n_never_sent = 0;
-        let consumers = {
+        let (consumers, fetched) = {
             let mut state = proxy.state.lock();
             for producer in state.producers.values_mut() {
                 n_never_sent += producer.n_never_sent();
                 producer.confirm_all(proxy.id, &mut confirms);
             }
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
-            std::mem::take(&mut state.consumers)
+            (std::mem::take(&mut state.consumers), std::mem::take(&mut state.earlier))
         };
+        self.consumers.leave_fenced_home(proxy.id, consumers.values(), &fetched);
         // The leader records the publishes that it has, which may include any that await a resend.
         self.state.record_drop_in(proxy.id, DropCause::QueueDeleted, n_never_sent, turn);
         let why = Unstored { queue: proxy.id, cause: UnstoredCause::Deleted };

@@ -9,6 +9,7 @@ use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueDeclare, QueueId};
 use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::testing::amqp::queue;
 use crate::testing::{Client, Cluster, NOW, World};
@@ -62,6 +63,42 @@ fn unfenced_node_drops_the_remote_consumers_of_its_non_durable_queue() {
     world.set_raft_partitioned(0, false);
     world.run_for(6_000);
     assert_eq!(n_consumers(), 0);
+}
+
+#[test]
+fn node_that_learns_late_of_a_fence_returns_what_its_clients_hold() {
+    let mut world = World::new(5, 2);
+    world.run_for(1_000);
+    let declare = Command::DeclareQueue(QueueDeclare { durable: false, ..queue("q", &[]) });
+    let [home, origin] = [0, 1].map(|at| world.node(at).unwrap().clone());
+    home.propose(declare, world.time(), Box::new(|_| {})).unwrap().unwrap();
+    world.run_for(1_000);
+    let id = home.find_queue("/", "q").unwrap().id;
+    let counts = || home.state().queues().get(id).unwrap().queue.lock().counts();
+    let mut client = Client::new(&origin, world.time());
+    client.publish(id, &["first", "second"]);
+    world.run_for(1_000);
+
+    world.set_raft_partitioned(0, true);
+    world.run_for(3_400);
+    world.set_raft_partitioned(1, true);
+    world.run_until("the home is fenced", |world| !world.metadata().is_live(world.id(0)));
+    world.set_raft_partitioned(0, false);
+    world.run_until("the home returns", |world| home.state().is_current(world.time()));
+    assert!(origin.find_queue("/", "q").is_ok());
+    // A lease can outlast the fence of another node.
+    origin.set_lease(world.time().plus(500), world.time());
+    client.now = world.time();
+    client.request(Call::Get { queue: id, no_ack: false });
+    let mut consumer = Client::new(&origin, world.time());
+    let spec = consumer.spec(0);
+    consumer.consume(id, spec);
+    world.run_for(50);
+    assert_eq!((counts().unacked, counts().consumers), (2, 1));
+
+    world.set_raft_partitioned(1, false);
+    world.run_for(6_000);
+    assert_eq!((counts().ready, counts().unacked, counts().consumers), (2, 0, 0));
 }
 
 #[test]

@@ -265,6 +265,24 @@ fn commits_to_a_fan_out_stay_within_the_memory() {
 }
 
 #[test]
+fn repair_finds_a_copy_that_moves_beside_a_slow_link() {
+    assert_eq!(simulate(&"1799032409193".parse().unwrap(), false).violation, None);
+}
+
+#[test]
+fn stream_that_is_declared_again_at_the_end_is_read() {
+    assert_eq!(simulate(&"1799028782105".parse().unwrap(), false).violation, None);
+}
+
+#[test]
+fn consumer_that_ends_at_a_late_fence_leaves_the_returned_queue() {
+    let case = "1799038318877:Amqp10,DelayedExchange,DirectExchange,Isolate,LoseRaft,\
+                MirroredChangingQueue,MirroredDeadLetters,MoreNodes,MoveLeader,NonDurable,\
+                SkewClock,Stomp,UnreplicatedQueue:16,19,21,27,28,31,34,35,36,37,48";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn black_hole_extends_to_the_second_replacement_node() {
     let case = "1798832001774:BlackHole,DeduplicationExchange,OneWayPartition,PowerCut,\
                 ReplaceNode:18,53,54,62,92,98,108,138";
