@@ -222,6 +222,13 @@ impl MemoryBudget {
         self.change_line(|line| line.stalled = stalled);
     }
 
+    /// Returns how much of [`MemoryUse::Unstored`] those publishes took when they were recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stalled_unstored_bytes(&self) -> usize {
+        self.line.lock().stalled.unstored_bytes
+    }
+
     /// Returns whether one use takes more than the `n`th part of the limit.
     #[inline]
     #[must_use]

@@ -149,7 +149,7 @@ impl Router {
         let bytes = grants::size_of_copy(message.block.record(0));
         let room = LetterRoom(&self.state);
         targets.may_wait = room.exceeds_step(targets.n_publishes(), targets.bytes(message.block));
-        let is_line_taken = targets.may_wait && !self.state.fan_outs().is_empty();
+        let is_line_taken = targets.may_wait && self.state.fan_outs().is_busy();
         targets.cells.retain(|cell| {
             let is_full = is_line_taken
                 || self.is_backlog_full(cell)
@@ -161,7 +161,8 @@ impl Router {
     }
 
     fn is_backlog_full(&self, cell: &QueueCell) -> bool {
-        self.origin.publishes().own_backlog(cell.id) >= self.backlog_bytes_max()
+        self.state.fan_outs().has_set_aside(cell.id)
+            || self.origin.publishes().own_backlog(cell.id) >= self.backlog_bytes_max()
     }
 
     fn backlog_bytes_max(&self) -> usize {

@@ -12,6 +12,8 @@ use super::{UNCOUNTED_BYTES_MAX, untracked_bytes};
 pub struct StalledPublishes {
     /// Their size in the budget.
     pub(super) bytes: usize,
+    /// The part of that which counts as [`MemoryUse::Unstored`](super::MemoryUse::Unstored).
+    pub(super) unstored_bytes: usize,
     pub(super) publishers: BTreeSet<ConnectionId>,
     /// The addresses of their large bodies, which count once however many queues share them.
     pub(super) bodies: BTreeSet<usize>,
@@ -21,7 +23,9 @@ impl StalledPublishes {
     /// Adds a block, for which the budget counts `overhead_bytes` besides its messages.
     pub fn add(&mut self, publisher: ConnectionId, block: &Block, overhead_bytes: usize) {
         self.publishers.insert(publisher);
-        self.bytes += untracked_bytes(block) + overhead_bytes;
+        let unstored_bytes = untracked_bytes(block) + overhead_bytes;
+        self.unstored_bytes += unstored_bytes;
+        self.bytes += unstored_bytes;
         for body in block.shared_bodies() {
             if body.len() > UNCOUNTED_BYTES_MAX && self.bodies.insert(body.as_ptr().addr()) {
                 self.bytes += body.len();

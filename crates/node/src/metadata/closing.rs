@@ -126,12 +126,10 @@ impl QueueCloser {
 
     fn step(&self, sending: &mut Sending, turn: &mut Turn<'_>) {
         let Sending { cell, meta, letters, last_step } = sending;
-        let n_max = LetterRoom(&self.state).step_of(meta);
+        let n_unanswered = self.state.letters().n_unanswered(cell.id);
+        let n_max = LetterRoom(&self.state).step_of(meta, n_unanswered > 0);
         // A node that is not current may be missing a binding.
-        if n_max == 0
-            || !self.state.is_current(turn.now)
-            || self.state.letters().n_unanswered(cell.id) >= UNANSWERED_COPIES_MAX
-        {
+        if n_max == 0 || !self.state.is_current(turn.now) || n_unanswered >= UNANSWERED_COPIES_MAX {
             return;
         }
         let send = |queue: &mut Queue, fx: &mut Effects| {

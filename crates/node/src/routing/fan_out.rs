@@ -10,7 +10,12 @@ use smallvec::SmallVec;
 
 use super::{InternalMessage, RETRY_MS, Targets};
 use crate::proxy::OriginProxy;
-use crate::state::{AT_ONCE, FanOut, LetterRoom, NodeState, QueueCell, Recipient, Timer, Turn};
+use crate::state::{
+    AT_ONCE, FanOut, LetterRoom, NodeState, QueueCell, Recipient, Service, Timer, Turn,
+};
+
+/// The time between two looks at the queues whose copies are set aside, in milliseconds.
+const SET_ASIDE_RETRY_MS: u64 = 100;
 
 /// Publishes the copies of the node's own messages.
 pub(crate) struct Copier {
@@ -54,10 +59,14 @@ impl Copier {
     pub(crate) fn continue_fan_outs(&self, turn: &mut Turn<'_>) {
         let line = self.state.fan_outs();
         line.armed.reset();
+        if !line.set_aside_queues().into_iter().all(|queue| self.is_unavailable(queue)) {
+            line.resume_set_aside();
+        }
         let mut bytes = 0;
         while self.may_copy_more(bytes)
-            && let Some(fan_out) = line.take()
+            && let Some(mut fan_out) = line.take()
         {
+            line.set_aside(&mut fan_out, |queue| self.is_unavailable(queue), self.state.memory());
             let mut n_served = 0;
             while self.may_copy_more(bytes)
                 && let Some(to) = fan_out.recipients.get(n_served)
@@ -71,10 +80,20 @@ impl Copier {
             self.state.finish(turn);
             line.put_back(fan_out, n_served);
         }
-        if !line.is_empty() {
-            let next = if bytes > 0 { turn.now } else { turn.now.plus(RETRY_MS) };
-            self.state.timers().arm(Timer::FanOuts, &line.armed, Some(next));
+        if line.is_empty() {
+            return;
         }
+        let pause_ms = match line.is_busy() {
+            true if bytes > 0 => 0,
+            true => RETRY_MS,
+            false => SET_ASIDE_RETRY_MS,
+        };
+        self.state.timers().arm(Timer::FanOuts, &line.armed, Some(turn.now.plus(pause_ms)));
+    }
+
+    /// Returns whether a copy for this queue would only wait in memory.
+    fn is_unavailable(&self, queue: QueueId) -> bool {
+        self.state.peers().service(queue) != Service::Full && !self.state.is_deleted(queue)
     }
 
     /// Publishes a block of one record to a queue.

@@ -6,7 +6,7 @@ mod schedules;
 mod service_bus;
 
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Value};
+use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Timestamp, Value};
 use leveret_frontend::memory::MemoryLimits;
 
 use crate::node::Node;
@@ -28,7 +28,10 @@ fn take_numbers(broker: &Standalone, queue: QueueId) -> Vec<i64> {
 }
 
 fn settle_all(broker: &Standalone, queue: QueueId, how: Settlement) -> Vec<i64> {
-    let (node, now) = (&broker.node, broker.now);
+    settle_on(&broker.node, broker.now, queue, how)
+}
+
+fn settle_on(node: &Node, now: Timestamp, queue: QueueId, how: Settlement) -> Vec<i64> {
     let (cell, mut turn) = (node.state().queues().get(queue).unwrap(), Turn::new(now));
     let numbers = node.executor().with_queue(&cell, &mut turn, |queue, fx| {
         let take = || {

@@ -3,8 +3,10 @@
 //! Each queue has its own copy of a message's properties, so all of them can exceed the memory. A
 //! message waits here once, with the list of its queues. Its confirms are merely late, like those
 //! of another node, so its source needs no knowledge of the steps.
+//!
+//! The recipients whose queues are unavailable are *set aside*, so that the steps skip them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,6 +14,7 @@ use leveret_engine::exchange::rules::PlannedCopy;
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
 use leveret_engine::{Block, ConfirmRun, QueueId};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, untracked_bytes};
 use parking_lot::Mutex;
 
 use super::ids::IdMap;
@@ -43,6 +46,8 @@ pub(crate) struct FanOutLine {
     inner: Mutex<Inner>,
     /// The recipients of all of them, also of one that a step has taken.
     n_recipients: AtomicUsize,
+    /// Those of them that are set aside.
+    n_set_aside: AtomicUsize,
     pub(crate) armed: Armed,
 }
 
@@ -52,6 +57,11 @@ struct Inner {
     waiting: VecDeque<FanOut>,
     /// How often each queue is among the recipients.
     by_queue: IdMap<QueueId, usize>,
+    /// Oldest first. Each recipient is older than all that wait for the same queue.
+    set_aside: Vec<(FanOut, Charge)>,
+    set_aside_queues: BTreeSet<QueueId>,
+    /// The sum of their charges.
+    set_aside_bytes: usize,
 }
 
 impl FanOutLine {
@@ -83,6 +93,72 @@ impl FanOutLine {
         if !fan_out.recipients.is_empty() {
             inner.waiting.push_front(fan_out);
         }
+    }
+
+    /// Sets aside the recipients of a taken fan-out whose queues are unavailable, or have earlier
+    /// ones set aside.
+    pub(crate) fn set_aside(
+        &self,
+        fan_out: &mut FanOut,
+        is_unavailable: impl Fn(QueueId) -> bool,
+        memory: &Arc<MemoryBudget>,
+    ) {
+        let mut queues = BTreeSet::new();
+        for Recipient { cell, .. } in &fan_out.recipients {
+            if self.has_set_aside(cell.id) || is_unavailable(cell.id) {
+                queues.insert(cell.id);
+            }
+        }
+        if queues.is_empty() {
+            return;
+        }
+        let all = std::mem::take(&mut fan_out.recipients).into_iter();
+        let (recipients, others): (VecDeque<_>, _) =
+            all.partition(|to| queues.contains(&to.cell.id));
+        fan_out.recipients = others;
+        let bytes = untracked_bytes(&fan_out.block) + recipients.len() * size_of::<Recipient>();
+        let charge = memory.charge(MemoryUse::Unstored, bytes);
+        let part = FanOut { block: fan_out.block.clone(), recipients, ..*fan_out };
+        let mut inner = self.inner.lock();
+        self.n_set_aside.fetch_add(part.recipients.len(), Ordering::AcqRel);
+        inner.set_aside_queues.extend(queues);
+        inner.set_aside_bytes += bytes;
+        inner.set_aside.push((part, charge));
+    }
+
+    /// Makes all that are set aside the oldest ones again. No step may be in progress.
+    pub(crate) fn resume_set_aside(&self) {
+        let mut inner = self.inner.lock();
+        let mut charges = Vec::new();
+        while let Some((fan_out, charge)) = inner.set_aside.pop() {
+            inner.waiting.push_front(fan_out);
+            charges.push(charge);
+        }
+        inner.set_aside_queues.clear();
+        inner.set_aside_bytes = 0;
+        self.n_set_aside.store(0, Ordering::Release);
+        // A charge takes the budget's lock as it ends.
+        drop(inner);
+        drop(charges);
+    }
+
+    pub(crate) fn set_aside_bytes(&self) -> usize {
+        self.inner.lock().set_aside_bytes
+    }
+
+    pub(crate) fn set_aside_queues(&self) -> Vec<QueueId> {
+        self.inner.lock().set_aside_queues.iter().copied().collect()
+    }
+
+    /// Returns whether a copy for this queue is set aside. Further messages should not follow it.
+    pub(crate) fn has_set_aside(&self, queue: QueueId) -> bool {
+        self.n_set_aside.load(Ordering::Acquire) > 0
+            && self.inner.lock().set_aside_queues.contains(&queue)
+    }
+
+    /// Returns whether a recipient waits for a step, rather than for its queue.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.n_recipients() > self.n_set_aside.load(Ordering::Acquire)
     }
 
     /// Returns whether a copy for this queue waits, which a later message must not overtake.

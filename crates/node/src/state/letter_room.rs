@@ -67,6 +67,9 @@ impl LetterRoom<'_> {
     /// Returns whether a letter must stay with its source, which can page it out, instead of
     /// joining the `backlog` for a target. Each source has a window, but many may share a target.
     pub(crate) fn holds_back(self, target: QueueId, backlog: impl FnOnce() -> usize) -> bool {
+        if self.0.fan_outs().has_set_aside(target) {
+            return true;
+        }
         let memory = self.0.memory();
         let used = memory.used();
         let total = memory.limits().total;
@@ -95,8 +98,12 @@ impl LetterRoom<'_> {
         }
     }
 
-    /// Returns how many dead letters a deleted queue may send now.
-    pub(crate) fn step_of(self, queue: &QueueMeta) -> u64 {
+    /// Returns how many dead letters a deleted queue may send now. Unanswered copies may be for an
+    /// unavailable queue, so while it has any, the messages for such queues count too.
+    pub(crate) fn step_of(self, queue: &QueueMeta, has_unanswered: bool) -> u64 {
+        if has_unanswered && self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE) {
+            return 0;
+        }
         let topology = self.0.topology().read();
         let target = queue.settings.dead_letter.as_ref();
         let n_queues = target.map_or(0, |it| fan_out(&topology, &queue.vhost, &it.exchange));
@@ -107,7 +114,7 @@ impl LetterRoom<'_> {
     }
 
     pub(crate) fn is_full(self) -> bool {
-        !self.0.fan_outs().is_empty() || !self.has_room_for_copies()
+        self.0.fan_outs().is_busy() || !self.has_room_for_copies()
     }
 
     pub(crate) fn has_room_for_copies(self) -> bool {
@@ -120,8 +127,14 @@ impl LetterRoom<'_> {
         journal.pressure().is_overrun() || journal.waiting_bytes() > journal.step_bytes()
     }
 
+    /// Returns whether unstored messages exceed their share. Those for unavailable queues do not
+    /// count, up to one budget, because waiting does not free them.
     pub(crate) fn has_too_much_unstored(self) -> bool {
-        self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE)
+        let memory = self.0.memory();
+        let total = memory.limits().total;
+        let excess = memory.used_for(MemoryUse::Unstored).saturating_sub(total / UNSTORED_SHARE);
+        let stalled = || memory.stalled_unstored_bytes() + self.0.fan_outs().set_aside_bytes();
+        excess > 0 && excess > stalled().min(total)
     }
 }
 

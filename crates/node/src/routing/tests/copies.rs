@@ -1,15 +1,17 @@
 //! Tests that replays, traces and the copies of dead letters stay within the node's memory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Command, Destination, QueueId, Settlement, Value};
+use leveret_engine::{Command, Destination, QueueId, Settlement, Table, Value};
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
-use super::{n_ready, settle_all, take_numbers, text};
-use crate::state::PressureReading;
-use crate::testing::amqp::{Standalone, bind, exchange, short, table};
+use super::{n_ready, settle_all, settle_on, take_numbers, text};
+use crate::state::{LetterRoom, PressureReading};
+use crate::testing::amqp::{Amqp, Standalone, bind, exchange, short, table};
+use crate::testing::{Publisher, World};
 
 const LENGTH: i64 = 300;
 
@@ -332,4 +334,97 @@ fn letter_for_one_queue_does_not_overtake_a_copy_in_the_line() {
     set_room(&broker, i64::MAX);
     broker.pass(100);
     assert_eq!(take_numbers(&broker, targets[N_WIDE - 1]), [1, 2]);
+}
+
+/// A cluster whose machine 2 is down. It has [`N_WIDE`] of the queues of the exchange `x`.
+struct Outage {
+    world: World,
+    /// The queues of `x` on machine 0, which come last, and those on machine 2.
+    near: Vec<QueueId>,
+    far: Vec<QueueId>,
+}
+
+impl Outage {
+    /// Has machine 0 dead-letter `n` large messages to `x`.
+    fn with_letters(n: i64) -> Self {
+        let mut world = World::new(3, 122);
+        world.commit_topology(0, exchange("x", "fanout", &[]));
+        let mut add = |at: usize, n: usize| {
+            let name = format!("target-{at}-{n}");
+            let queue = world.declare_as(at, &name, Table::default());
+            world.commit_topology(0, bind("x", &name));
+            queue
+        };
+        let far = Vec::from_iter((0..N_WIDE).map(|n| add(2, n)));
+        let near = Vec::from_iter((0..3).map(|n| add(0, n)));
+        let arguments = [("x-dead-letter-exchange", text("x")), ("x-message-ttl", Value::Long(10))];
+        world.declare_as(0, "source", table(&arguments));
+        world.node(0).unwrap().set_memory_limits(SMALL);
+        let mut client = Amqp::connect(world.node(0).unwrap(), world.time());
+        world.crash(2, 0);
+        for n in 0..n {
+            let [.., padding] = large_headers();
+            client.publish("", "source", &[("n", Value::Long(n)), padding]).flush(world.time());
+            world.pump();
+        }
+        world.run_for(20_000);
+        Self { world, near, far }
+    }
+
+    fn lengths(&self, at: usize, queues: &[QueueId]) -> BTreeSet<u64> {
+        queues.iter().map(|queue| n_ready(self.world.node(at).unwrap(), *queue)).collect()
+    }
+}
+
+#[test]
+fn large_letters_skip_the_queues_of_an_unavailable_node() {
+    let mut cluster = Outage::with_letters(3);
+    assert_eq!(cluster.lengths(0, &cluster.near), [3].into());
+    let used = cluster.world.node(0).unwrap().memory().used();
+    assert!(used < SMALL.total, "{used}");
+    cluster.world.start(2);
+    cluster.world.run_for(60_000);
+    assert_eq!(cluster.lengths(0, &cluster.near), [3].into());
+    assert_eq!(cluster.lengths(2, &cluster.far), [3].into());
+    let node = cluster.world.node(2).unwrap();
+    for queue in [cluster.far[0], cluster.far[N_WIDE - 1]] {
+        assert_eq!(settle_on(node, cluster.world.time(), queue, Settlement::Ack), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn copies_for_an_unavailable_node_end_with_its_queues() {
+    let mut cluster = Outage::with_letters(3);
+    for n in 0..N_WIDE {
+        let name = format!("target-2-{n}").into();
+        cluster
+            .world
+            .commit_topology(0, Command::DeleteQueue { vhost: "/".into(), name, id: None });
+    }
+    cluster.world.run_for(60_000);
+    let node = cluster.world.node(0).unwrap();
+    assert_eq!(node.resources().n_volatile_letters(), 0);
+    assert_eq!(node.memory().used_for(MemoryUse::Unstored), 0);
+}
+
+#[test]
+fn letters_of_a_deleted_queue_for_an_unavailable_one_leave_room_for_others() {
+    let mut world = World::new(3, 123);
+    world.commit_topology(0, exchange("x", "fanout", &[]));
+    world.declare_as(2, "far", Table::default());
+    world.commit_topology(0, bind("x", "far"));
+    let arguments = [("x-dead-letter-exchange", text("x")), ("x-message-ttl", Value::Long(10_000))];
+    let source = world.declare_as(0, "source", table(&arguments));
+    world.body_bytes = 3_000;
+    Publisher::connect(&world, 0, source).publish(&mut world, 0..4000);
+    let node = world.node(0).unwrap().clone();
+    node.set_memory_limits(SMALL);
+    world.crash(2, 0);
+    world.run_for(12_000);
+    let name = "source".into();
+    world.commit_topology(0, Command::DeleteQueue { vhost: "/".into(), name, id: None });
+    world.run_for(20_000);
+    let unstored = node.memory().used_for(MemoryUse::Unstored);
+    assert!((SMALL.total / 2..SMALL.total).contains(&unstored), "{unstored}");
+    assert!(LetterRoom(node.state()).has_room_for_copies());
 }
