@@ -283,6 +283,15 @@ fn consumer_that_ends_at_a_late_fence_leaves_the_returned_queue() {
 }
 
 #[test]
+fn damage_to_an_incoming_snapshot_is_repaired_by_the_next_scrub() {
+    let case = "1799040307084:Alarm,Bodies,ChangeMembers,CorruptFollower,DeduplicationExchange,\
+                ExclusiveQueue,MoreNodes,Paging,QuorumQueue,RollBackDisk,SkewClock,SlowDisk,\
+                SmallBudget,SmallLimits,Stomp,StreamQueue,UnreplicatedQueue:2,3,5,7,8,17,19,27,\
+                31,32,34,35,46,49,53,59,65,69,75,84,85,105,119";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn black_hole_extends_to_the_second_replacement_node() {
     let case = "1798832001774:BlackHole,DeduplicationExchange,OneWayPartition,PowerCut,\
                 ReplaceNode:18,53,54,62,92,98,108,138";

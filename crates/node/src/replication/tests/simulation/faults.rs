@@ -438,6 +438,7 @@ impl Run {
         queues.sort_unstable();
         if let Some(&queue) = queues.choose(&mut world.random) {
             world.corrupt_chunks(at, queue);
+            let mut scrubbed = world.damaged_live_chunks(at, queue);
             world.scrub(at);
             if world.metadata().feature_level() < FeatureLevel::V3 {
                 // A follower's repair waits for the rise.
@@ -452,6 +453,11 @@ impl Run {
                     return Ok(());
                 }
                 let damaged = world.damaged_live_chunks(at, queue);
+                // The chunks of an incoming snapshot become live later, and need the next scrub.
+                if damaged.iter().any(|key| !scrubbed.contains(key)) {
+                    scrubbed.extend(&damaged);
+                    run.scene.world.scrub(at);
+                }
                 damaged.first().map_or(Ok(()), |key| Err(format!("L1: {key} is not repaired")))
             });
         }
