@@ -26,6 +26,11 @@ pub(super) const NAME: &str = "cost";
 
 const BASELINE: &str = "crates/tools/xtask/benchmarks/cost.json";
 
+/// Has glibc copy and fill with vector instructions at any size. Callgrind counts each byte of a
+/// `rep movsb` as an instruction, so the size of the batches would outweigh the broker's code.
+const VECTOR_COPIES: &str =
+    "glibc.cpu.x86_rep_movsb_threshold=0x40000000:glibc.cpu.x86_rep_stosb_threshold=0x40000000";
+
 /// A load: its name in the baseline, its number of messages, and the options of `leveret perf`.
 /// `N` in the options stands for that number.
 type Load = (&'static str, u64, &'static str);
@@ -125,7 +130,8 @@ impl Profiled {
             .arg(format!("--callgrind-out-file={}", dump.display()))
             .arg(&runner.program)
             // A second thread would add a watchdog, whose cost grows with the duration.
-            .env("LEVERET_WORKER_THREADS", "1");
+            .env("LEVERET_WORKER_THREADS", "1")
+            .env("GLIBC_TUNABLES", VECTOR_COPIES);
         let mut peers = Vec::new();
         let broker = if role == Role::Standalone {
             runner.fresh_broker_under(valgrind).context("`cost` needs valgrind")?
