@@ -275,6 +275,11 @@ fn stream_that_is_declared_again_at_the_end_is_read() {
 }
 
 #[test]
+fn last_letters_of_a_deleted_queue_are_read_at_the_end() {
+    assert_eq!(simulate(&"1799041651184".parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn consumer_that_ends_at_a_late_fence_leaves_the_returned_queue() {
     let case = "1799038318877:Amqp10,DelayedExchange,DirectExchange,Isolate,LoseRaft,\
                 MirroredChangingQueue,MirroredDeadLetters,MoreNodes,MoveLeader,NonDurable,\

@@ -132,7 +132,9 @@ pub(super) fn check_replicas_are_equal(scene: &Scene) -> Result<(), String> {
 pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
     for at in scene.members() {
         let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
-        for cell in node.state().queues().all() {
+        let (cells, deleted) = node.state().queues().all_and_deleted();
+        ensure!(deleted.closing.is_empty(), "L2: a deleted queue keeps dead letters");
+        for cell in cells {
             let Some(meta) = node.state().queue_meta(cell.id) else { continue };
             ensure!(scene.leader(cell.id).is_some(), "L1: {} has no leader", meta.name);
             let n_bytes = node.origin().publishes().own_backlog(cell.id);
