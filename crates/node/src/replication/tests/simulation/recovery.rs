@@ -256,7 +256,8 @@ impl Run {
     fn consume_all(&mut self, seats: &mut [Option<usize>]) -> Result<(), String> {
         let mut result = Ok(());
         for (queue, seat) in seats.iter_mut().enumerate() {
-            result = result.and(self.keep_consuming(queue, seat));
+            let consuming = self.keep_consuming(queue, seat);
+            result = result.and(consuming);
         }
         self.serve_all();
         numbers::drain(self);
