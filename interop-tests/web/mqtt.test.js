@@ -43,8 +43,8 @@ test('the MQTT page shows and deletes sessions and retained messages, and other 
 
     await withPage(async (page) => {
       await logIn(page, 'guest', 'guest');
-      await page.getByRole('navigation').waitFor();
-      assert.strictEqual(await page.getByRole('link', { name: 'MQTT' }).count(), 0);
+      await page.getByRole('link', { name: 'mqtt-subscription-meterqos1' }).first().waitFor();
+      assert.strictEqual(await page.getByRole('navigation').getByRole('link', { name: 'MQTT' }).count(), 0);
     }, {}, { url: withoutMqtt.url });
 
     await withPage(async (page) => {
