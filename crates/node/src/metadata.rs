@@ -50,9 +50,6 @@ use crate::routing::Router;
 use crate::state::{NodeState, Peers, is_created_by};
 use crate::stats::Stats;
 
-#[cfg(test)]
-pub(crate) use self::transient::EXPECTED_MS;
-
 /// The reply text, with code 320, for the clients of a fenced node's non-durable queues.
 const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
                                       non-durable queues may have missed messages";

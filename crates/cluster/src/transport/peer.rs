@@ -318,9 +318,10 @@ impl Dialer {
         loop {
             match self.connect(ConnectionKind::Frames).await {
                 None => return,
-                // The peer has not registered yet. It may do so before it reads this connection,
+                // The peer exchanges no frames yet. It may begin before it reads this connection,
                 // which would then carry the wrong incarnation.
                 Some(Ok(connection)) if connection.theirs.incarnation == Incarnation::default() => {
+                    to.is_starting(self.node);
                 }
                 Some(Ok(mut connection)) => {
                     if !self.passes_path_check(&mut connection, &mut backoff).await {

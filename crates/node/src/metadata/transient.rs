@@ -34,8 +34,6 @@ use crate::proxy::ProxyCoordinator;
 use crate::state::{AT_ONCE, Armed, Leads, Membership, NodeState, Peers, Timer, is_created_by};
 
 #[cfg(test)]
-pub(crate) use self::expected::EXPECTED_MS;
-#[cfg(test)]
 pub(super) use self::transfers::SNAPSHOT_RENEWALS;
 
 /// Synchronizes the transient topology (non-durable queues, exchanges and bindings) with the peers.
@@ -270,6 +268,7 @@ impl RegistryUpdate<'_> {
     fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.state.was_serving = false;
+        self.state.expected.forget_starting();
         self.sync.acks.forget_acks();
     }
 
@@ -396,7 +395,7 @@ impl TransientSync {
             let has_lapsed = state.lease_until != Timestamp(0) && state.lease_until <= now;
             is_interrupted = has_lapsed && state.is_fenced;
             state.lease_until = until;
-            state.expected.tick(state.registry.members(), now);
+            state.expected.tick(now);
             self.update_expected(state);
             state.was_serving = self.state.is_synced_with_peers();
             if state.registry.is_replicated() {
@@ -409,16 +408,30 @@ impl TransientSync {
         self.acks.release_waiters();
     }
 
+    /// Stops waiting for a node whose process is still starting.
+    pub(crate) fn note_starting(&self, node: NodeId) {
+        {
+            let state = &mut *self.transients.lock();
+            let member = state.registry.members().iter().find(|it| it.node == node);
+            // The process does not wait for a fenced node, and so may serve before this returns.
+            let Some(member) = member.filter(|_| !state.is_fenced) else { return };
+            state.expected.note_starting(member);
+            self.update_expected(state);
+        }
+        self.acks.release_waiters();
+    }
+
     /// Returns whether the cluster commands so far have left this node fenced or stopped.
     pub(super) fn is_down(&self) -> bool {
         self.transients.lock().is_fenced
     }
 
     /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be
-    /// serving clients. Stops serving if a majority may no longer wait for this node.
+    /// serving clients. Stops serving if a majority may no longer wait for this node, which only
+    /// the releases before feature level 4 do.
     fn update_expected(&self, state: &mut Transients) {
         let Some(me) = self.peers.membership() else { return };
-        if state.has_become_unknown(me.node) {
+        if self.peers.feature_level() < FeatureLevel::V4 && state.has_become_unknown(me.node) {
             state.was_serving = false;
             self.acks.forget_acks();
         }

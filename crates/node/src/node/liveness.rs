@@ -73,6 +73,11 @@ impl Liveness<'_> {
         self.node.applier.schedule_queues().declare_missing(now);
     }
 
+    /// Reports that a peer's process answers handshakes, but exchanges no frames yet.
+    pub fn note_starting_peer(self, peer: NodeId) {
+        self.node.applier.transient().note_starting(peer);
+    }
+
     /// Reports that a peer's frames wait at least `lag_ms` until this node handles them. Any of its
     /// acks may be among them.
     pub fn note_own_read_lag(self, from: NodeId, lag_ms: u64, now: Timestamp) {

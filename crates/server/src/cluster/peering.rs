@@ -76,6 +76,10 @@ impl PeerFrameHandler for PeerHandler {
         self.node.is_congested()
     }
 
+    fn is_starting(&self, node: NodeId) {
+        self.node.liveness().note_starting_peer(node);
+    }
+
     fn up(&self, node: NodeId, incarnation: Incarnation) {
         // This visits every queue, and the connection's task must send meanwhile.
         run_blocking(|| self.node.peer_up(node, incarnation, self.clock.now()));

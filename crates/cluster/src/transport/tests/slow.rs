@@ -135,11 +135,12 @@ async fn frames_are_late_while_a_large_one_passes() {
     assert_eq!(outbox.timing(), None);
 }
 
-/// Records the longest lags that are reported, in milliseconds.
+/// Records the longest lags that are reported, in milliseconds, and a peer that is slow to start.
 #[derive(Default)]
 struct Lags {
     own_ms: AtomicU64,
     peer_ms: AtomicU64,
+    starting: tokio::sync::Notify,
 }
 
 impl PeerFrameHandler for Lags {
@@ -150,6 +151,11 @@ impl PeerFrameHandler for Lags {
     fn frame(&self, _: NodeId, _: PeerFrame) {}
 
     fn silent(&self, _: NodeId) {}
+
+    fn is_starting(&self, node: NodeId) {
+        assert_eq!(node, NodeId(2));
+        self.starting.notify_one();
+    }
 
     fn up(&self, _: NodeId, _: Incarnation) {}
 
@@ -162,6 +168,19 @@ impl PeerFrameHandler for Lags {
     fn is_read_late(&self, _: NodeId, lag_ms: u64) {
         self.peer_ms.fetch_max(lag_ms, Ordering::Relaxed);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_that_exchanges_no_frames_yet_is_reported_as_starting() {
+    let [running, starting] = [1, 2].map(|node| Transport::new(identity(node)));
+    let listener = listen("127.0.0.1:0").await;
+    let address = listener.local_addr().unwrap().to_string();
+    starting.listen(listener);
+    starting.set_call_handler(Arc::new(Echo));
+    let lags = Arc::new(Lags::default());
+    running.start_peer_frames(Incarnation(10), Arc::clone(&lags) as _);
+    running.add_peer(NodeId(2), &address);
+    timeout(TIMEOUT, lags.starting.notified()).await.expect("no report arrived");
 }
 
 #[tokio::test(start_paused = true)]

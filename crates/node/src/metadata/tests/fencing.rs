@@ -1,7 +1,7 @@
 //! Tests of the non-durable topology while a node is paused or fenced.
 
 use leveret_cluster::liveness::{GONE_AFTER_MS, LEASE_AFTER_FENCE_MS};
-use leveret_cluster::metadata::ClusterCommand;
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel};
 
 use super::*;
 use crate::testing::bodies;
@@ -82,24 +82,43 @@ fn a_queue_that_was_declared_again_elsewhere_keeps_its_name_when_the_fenced_node
     assert_eq!(route(&world, 0, "", "mine"), [new]);
 }
 
-#[test]
-fn node_stops_serving_when_a_majority_restarts_without_hearing_from_it() {
-    let mut world = ready(World::new(3, 40));
+/// Restarts machines 1 and 2, which then cannot exchange frames with machine 0.
+fn restart_majority_behind_a_cut(world: &mut World) {
     for of in 1..3 {
         world.cut(0, of);
         world.crash(of, 0);
     }
     (1..3).for_each(|of| world.start(of));
-    world.run_until("the majority serves", |world| serves(world, 1) && serves(world, 2));
-    apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
-    assert!(world.metadata().is_live(world.id(0)));
-    assert!(!serves(&world, 0), "it lacks the exchange");
-    (1..3).for_each(|of| world.heal_between(0, of));
-    assert_converged(&ready(world), "after the partition");
+}
+
+/// Runs until the majority serves, which it must not do while machine 0 is live.
+fn assert_majority_awaits_the_fence(world: &mut World) {
+    world.reports_health = true;
+    world.run_until("a node of the majority serves", |world| serves(world, 1) || serves(world, 2));
+    assert!(!world.metadata().is_live(world.id(0)));
 }
 
 #[test]
-fn node_stops_serving_when_a_majority_returns_without_hearing_from_it() {
+fn restarted_majority_misses_no_queue_of_a_live_node() {
+    let mut world = ready(World::new(3, 40));
+    let queue = declare(&mut world, 0, transient_queue("mine"));
+    restart_majority_behind_a_cut(&mut world);
+    world.run_for(4_500);
+    assert_eq!([0, 1, 2].map(|of| serves(&world, of)), [true, false, false]);
+    (1..3).for_each(|of| world.heal_between(0, of));
+    world.run_until("the node serves", |world| serves(world, 1));
+    assert_eq!(world.node(1).unwrap().find_queue("/", "mine").unwrap().id, queue);
+}
+
+#[test]
+fn restarted_majority_serves_once_an_unheard_node_is_fenced() {
+    let mut world = ready(World::new(3, 40));
+    restart_majority_behind_a_cut(&mut world);
+    assert_majority_awaits_the_fence(&mut world);
+}
+
+#[test]
+fn returning_majority_serves_once_an_unheard_node_is_fenced() {
     let mut world = ready(World::new(3, 41));
     for of in 1..3 {
         world.cut(0, of);
@@ -110,10 +129,51 @@ fn node_stops_serving_when_a_majority_returns_without_hearing_from_it() {
     world.start(0);
     world.run_until("the node serves alone", |world| serves(world, 0));
     (1..3).for_each(|of| world.set_raft_partitioned(of, false));
-    world.run_for(3_000);
-    world.run_until("the majority serves", |world| serves(world, 1) && serves(world, 2));
-    apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
-    assert!(!serves(&world, 0), "it lacks the exchange");
+    assert_majority_awaits_the_fence(&mut world);
+}
+
+#[test]
+fn node_stops_serving_when_a_majority_restarts_below_level_4() {
+    let mut world = ready(World::of_level(3, 40, FeatureLevel::V3));
+    restart_majority_behind_a_cut(&mut world);
+    world.run_for(1_000);
+    assert!(world.metadata().is_live(world.id(0)));
+    assert!(!serves(&world, 0), "a majority on 0.4.0 would serve without it");
+    (1..3).for_each(|of| world.heal_between(0, of));
+    assert_converged(&ready(world), "after the partition");
+}
+
+/// Returns a world whose machine 0 has restarted, and is known to machine 1 as still starting.
+fn with_slow_start(seed: u64) -> World {
+    let mut world = ready(World::new(3, seed));
+    (1..3).for_each(|of| world.cut(0, of));
+    world.crash(0, 0);
+    world.start(0);
+    world.run_for(100);
+    world.node(1).unwrap().liveness().note_starting_peer(world.id(0));
+    world
+}
+
+#[test]
+fn declare_does_not_await_a_node_that_is_still_starting() {
+    let mut world = with_slow_start(42);
+    declare(&mut world, 1, transient_queue("q"));
+    assert!(world.metadata().is_live(world.id(0)));
+    assert!(!serves(&world, 0));
+}
+
+#[test]
+fn fenced_node_awaits_the_peer_that_was_starting() {
+    let mut world = with_slow_start(43);
+    let node = world.id(1);
+    let incarnation = world.metadata().node(node).unwrap().incarnation;
+    world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    world.run_for(100);
+    world.node(1).unwrap().liveness().note_starting_peer(world.id(0));
+    world.command(ClusterCommand::Unfence { node, incarnation });
+    world.run_for(2_000);
+    assert!(world.metadata().is_live(world.id(0)) && world.metadata().is_live(node));
+    assert!(!serves(&world, 1));
 }
 
 /// Isolates machine 2, and fences it while it still has a lease.

@@ -2,21 +2,20 @@
 //! after all of them have acknowledged it, and serves no client before it has heard from all of
 //! them.
 //!
-//! A live node that has ever exchanged frames is waited for without a timeout, because it would
-//! confirm publishes that it routes without the missing binding. The wait ends when the node
-//! acknowledges, directly or through another node, or when it is fenced.
+//! A live node is waited for without a timeout, because it would confirm publishes that it routes
+//! without the missing binding, and may have bindings that this node lacks. The wait ends when the
+//! node acknowledges, directly or through another node, or when it is fenced.
+//!
+//! The exception is a process that has said in a handshake that it is still starting. It will find
+//! this node running, and so waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::liveness::{LEASE_AFTER_FENCE_MS, LEASE_OVER_MS};
+use leveret_cluster::liveness::LEASE_AFTER_FENCE_MS;
 use leveret_engine::Timestamp;
 
 use super::registry::Member;
-
-/// How long to wait for a live process that no node has heard from, in milliseconds. Such a process
-/// is still starting, and serves no client until its peers have heard from it.
-pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
 
 #[derive(Default)]
 pub(crate) struct Expected {
@@ -25,8 +24,8 @@ pub(crate) struct Expected {
     now: Timestamp,
     /// Processes that this node or one of its peers has exchanged frames with.
     heard: BTreeSet<Incarnation>,
-    /// For each live process not in `heard`, the first lease renewal at which it was missing.
-    unheard_since: BTreeMap<Incarnation, Timestamp>,
+    /// The latest process of each node that was found starting, or replaced by one that was.
+    starting: BTreeMap<NodeId, Incarnation>,
     /// Fenced nodes, even if forgotten, with the time by which their lease has certainly expired.
     leased_until: BTreeMap<NodeId, Timestamp>,
     /// Nodes that were fenced at an unknown time. The next lease renewal dates them.
@@ -42,6 +41,16 @@ impl Expected {
         self.heard.contains(&process)
     }
 
+    /// Records that a node's address was answered by a process that exchanges no frames yet.
+    pub(super) fn note_starting(&mut self, member: &Member) {
+        self.starting.insert(member.node, member.incarnation);
+    }
+
+    /// Waits for the starting processes again, because they do not wait for a fenced node.
+    pub(super) fn forget_starting(&mut self) {
+        self.starting.clear();
+    }
+
     /// Records that a node was fenced at about `now`, while its lease may still have been valid.
     pub(super) fn note_early_fence(&mut self, node: NodeId, now: Timestamp) {
         self.leased_until.insert(node, now.max(self.now).plus(LEASE_AFTER_FENCE_MS));
@@ -53,28 +62,23 @@ impl Expected {
     }
 
     /// Advances the timeouts at a lease renewal.
-    pub(super) fn tick(&mut self, members: &[Member], now: Timestamp) {
+    pub(super) fn tick(&mut self, now: Timestamp) {
         self.now = now;
         while let Some(node) = self.undated.pop_first() {
             self.note_early_fence(node, now);
         }
         self.leased_until.retain(|_, until| now < *until);
-        let since = |process| self.unheard_since.get(&process).copied().unwrap_or(now);
-        let unheard = members.iter().filter(|it| it.is_live && !self.has_heard(it.incarnation));
-        self.unheard_since = unheard.map(|it| (it.incarnation, since(it.incarnation))).collect();
     }
 
     /// The nodes to wait for, besides `me`.
     pub(super) fn nodes(&self, members: &[Member], me: NodeId) -> Vec<NodeId> {
-        // Require a majority: this node learns which processes have started only from the peers
-        // that it has heard from.
+        // Require a majority: a process of 0.4.0 or earlier stops waiting for a node that the
+        // majority has not heard from.
         let live = || members.iter().filter(|it| it.is_live);
         let n_heard = live().filter(|it| it.node == me || self.has_heard(it.incarnation)).count();
         let has_majority = 2 * n_heard > live().count();
-        let may_serve = |Member { incarnation, is_live, .. }: &Member| {
-            let since = self.unheard_since.get(incarnation);
-            let is_starting =
-                has_majority && since.is_some_and(|since| self.now.since(*since) >= EXPECTED_MS);
+        let may_serve = |Member { node, incarnation, is_live }: &Member| {
+            let is_starting = has_majority && self.starting.get(node) == Some(incarnation);
             *is_live && (self.has_heard(*incarnation) || !is_starting)
         };
         let mut nodes = self.undated.clone();
@@ -89,15 +93,19 @@ impl Expected {
 mod tests {
     use super::*;
 
+    fn member(node: u64, process: u64) -> Member {
+        Member { node: NodeId(node), incarnation: Incarnation(process), is_live: true }
+    }
+
     #[test]
-    fn unheard_process_times_out_only_once_a_majority_is_heard() {
-        let member = |n| Member { node: NodeId(n), incarnation: Incarnation(n), is_live: true };
-        let (members, mut expected) = ([1, 2, 3].map(member), Expected::default());
-        expected.tick(&members, Timestamp(0));
-        expected.tick(&members, Timestamp(EXPECTED_MS));
+    fn starting_process_is_skipped_only_once_a_majority_is_heard() {
+        let (members, mut expected) = ([1, 2, 3].map(|n| member(n, n)), Expected::default());
+        expected.note_starting(&members[2]);
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
         expected.note_heard(Incarnation(2));
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2)]);
+        let restarted = [member(1, 1), member(2, 2), member(3, 4)];
+        assert_eq!(expected.nodes(&restarted, NodeId(1)), [NodeId(2), NodeId(3)]);
         expected.note_heard(Incarnation(3));
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
     }

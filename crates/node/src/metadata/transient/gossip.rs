@@ -77,8 +77,8 @@ impl Transients {
     }
 
     /// Returns whether, since the last call, the processes that never promised to wait for `me`
-    /// have become a majority. Restarts erase what nodes have heard, so that majority would take
-    /// this node for one that is still starting.
+    /// have become a majority. Restarts erase what nodes have heard, so a majority on 0.4.0 or
+    /// earlier would take this node for one that is still starting.
     pub(super) fn has_become_unknown(&mut self, me: NodeId) -> bool {
         let live = || self.registry.members().iter().filter(|member| member.is_live);
         let has_promised = |process| {

@@ -14,7 +14,6 @@ use leveret_frontend::contract::{Broker as _, Call};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::metadata::EXPECTED_MS;
 use crate::state::Leads;
 use crate::testing::{Cluster, NOW, bodies, durable};
 
@@ -98,7 +97,7 @@ fn declare_waits_for_a_disconnected_node_until_it_is_fenced() {
     let mut client = cluster.client(1);
     client.call(Call::DeclareQueue(transient("q")));
     cluster.flow();
-    cluster.lease(1, 10 * EXPECTED_MS);
+    cluster.lease(1, 30_000);
     assert!(!client.has_response());
     cluster.lose(3);
     assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
@@ -129,7 +128,7 @@ fn starting_node_serves_no_clients_without_a_live_peers_state() {
     let cluster = Cluster::new(3);
     cluster.cut(2, 3);
     cluster.flow();
-    cluster.lease(3, EXPECTED_MS);
+    cluster.lease(3, 30_000);
     assert!(!cluster.node(3).state().is_current(NOW));
 }
 

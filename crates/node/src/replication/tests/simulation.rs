@@ -297,6 +297,13 @@ fn damage_to_an_incoming_snapshot_is_repaired_by_the_next_scrub() {
 }
 
 #[test]
+fn restarted_majority_awaits_the_queues_behind_a_black_hole() {
+    let case = "1799054406830:BlackHole,NonDurable,RollingRestart,Stomp,UnreplicatedQueue:12,41,\
+                56,63,95";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn black_hole_extends_to_the_second_replacement_node() {
     let case = "1798832001774:BlackHole,DeduplicationExchange,OneWayPartition,PowerCut,\
                 ReplaceNode:18,53,54,62,92,98,108,138";
