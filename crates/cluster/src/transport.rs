@@ -153,9 +153,9 @@ pub trait PeerFrameHandler: Send + Sync {
     /// Reports that the inbound connection from a node has closed.
     fn silent(&self, node: NodeId);
 
-    /// Reports that a node's process answers, but has not called
+    /// Reports that a dial at `asked_at` has found a node that has not called
     /// [`Transport::start_peer_frames`] yet. It is repeated while that lasts.
-    fn is_starting(&self, _node: NodeId) {}
+    fn is_starting(&self, _node: NodeId, _asked_at: Timestamp) {}
 
     /// Reports that the outbound connection to a node is established.
     fn up(&self, node: NodeId, incarnation: Incarnation);

@@ -316,12 +316,15 @@ impl Dialer {
     async fn run_frames(self, outbox: Arc<Outbox>, to: Arc<dyn PeerFrameHandler>) {
         let mut backoff = Backoff::new();
         loop {
+            let Some(asked_at) = self.transport.upgrade().map(|it| (it.identity.clock)()) else {
+                return;
+            };
             match self.connect(ConnectionKind::Frames).await {
                 None => return,
                 // The peer exchanges no frames yet. It may begin before it reads this connection,
                 // which would then carry the wrong incarnation.
                 Some(Ok(connection)) if connection.theirs.incarnation == Incarnation::default() => {
-                    to.is_starting(self.node);
+                    to.is_starting(self.node, asked_at);
                 }
                 Some(Ok(mut connection)) => {
                     if !self.passes_path_check(&mut connection, &mut backoff).await {

@@ -161,6 +161,9 @@ impl RegistryUpdate<'_> {
             self.outrank_queues_of(node);
         }
         let was_fenced = self.state.is_fenced;
+        if was_fenced {
+            self.state.expected.note_return(self.now);
+        }
         self.follow_metadata();
         let is_newly_fenced = self.state.is_fenced && !was_fenced;
         if is_newly_fenced {
@@ -199,6 +202,7 @@ impl RegistryUpdate<'_> {
             self.send_own_queues(&applied.changes);
         }
         self.state.is_restored = true;
+        self.state.expected.note_return(self.now);
         self.resync();
         self.follow_unseen_entries(down);
         self.resend_all();
@@ -268,7 +272,6 @@ impl RegistryUpdate<'_> {
     fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.state.was_serving = false;
-        self.state.expected.forget_starting();
         self.sync.acks.forget_acks();
     }
 
@@ -408,14 +411,14 @@ impl TransientSync {
         self.acks.release_waiters();
     }
 
-    /// Stops waiting for a node whose process is still starting.
-    pub(crate) fn note_starting(&self, node: NodeId) {
+    /// Stops waiting for a node whose process was still starting at `asked_at` or later.
+    pub(crate) fn note_starting(&self, node: NodeId, asked_at: Timestamp) {
         {
             let state = &mut *self.transients.lock();
-            let member = state.registry.members().iter().find(|it| it.node == node);
-            // The process does not wait for a fenced node, and so may serve before this returns.
-            let Some(member) = member.filter(|_| !state.is_fenced) else { return };
-            state.expected.note_starting(member);
+            // A node that is joining may not be a member here yet. The report is repeated.
+            if let Some(member) = state.registry.members().iter().find(|it| it.node == node) {
+                state.expected.note_starting(member, asked_at);
+            }
             self.update_expected(state);
         }
         self.acks.release_waiters();

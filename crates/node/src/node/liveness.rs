@@ -73,9 +73,9 @@ impl Liveness<'_> {
         self.node.applier.schedule_queues().declare_missing(now);
     }
 
-    /// Reports that a peer's process answers handshakes, but exchanges no frames yet.
-    pub fn note_starting_peer(self, peer: NodeId) {
-        self.node.applier.transient().note_starting(peer);
+    /// Reports that a dial at `asked_at` has found a peer that exchanges no frames yet.
+    pub fn note_starting_peer(self, peer: NodeId, asked_at: Timestamp) {
+        self.node.applier.transient().note_starting(peer, asked_at);
     }
 
     /// Reports that a peer's frames wait at least `lag_ms` until this node handles them. Any of its

@@ -51,6 +51,9 @@ const PADDED_EVERY_MS: u64 = 2_000;
 /// The maximum time to establish a connection, in milliseconds.
 pub(crate) const CONNECT_MS: u64 = 300;
 
+/// The time between two dials of a starting process, in milliseconds.
+const REDIAL_MS: u64 = 300;
+
 /// Changes a replication message in transit.
 pub(crate) type Rewrite = fn(&mut ReplicaMessage);
 
@@ -81,6 +84,8 @@ pub(crate) struct World {
     /// Whether the nodes report their peer connections and disks, so that the controller pauses
     /// faulty ones.
     pub(crate) reports_health: bool,
+    /// How long each further process answers handshakes before it exchanges frames.
+    pub(crate) start_ms: u64,
     /// The bytes sent as snapshot parts.
     pub(crate) copied: usize,
     /// The minimum body size of a `Publisher`'s messages.
@@ -118,6 +123,8 @@ struct Process {
     long_lease: Cell<LongLease>,
     /// The end of the latest lease that Raft has granted, which may still be on its way.
     granted_until: Cell<u64>,
+    /// Until this time the process only sends heartbeats and answers handshakes.
+    starts_until: u64,
     /// The number of Raft entries that the process has applied.
     n_applied: usize,
     writer: Writer,
@@ -307,6 +314,7 @@ impl World {
             window: None,
             reclaims: false,
             reports_health: false,
+            start_ms: 0,
             copied: 0,
             body_bytes: 0,
             rewrite: None,
@@ -501,6 +509,7 @@ impl World {
             consensus,
             long_lease: Cell::default(),
             granted_until: Cell::default(),
+            starts_until: self.now + self.start_ms,
             n_applied,
             writer: Writer::default(),
             n_reading: 0,
@@ -527,6 +536,10 @@ impl World {
         let path = self.network.number(of, to);
         let delay = self.random.random_range(0..CONNECT_MS);
         self.at(delay, Event::Up { of, to, path });
+    }
+
+    fn is_starting(&self, of: usize) -> bool {
+        self.machines[of].process.as_ref().is_some_and(|it| self.now < it.starts_until)
     }
 
     fn up(&mut self, of: usize, to: usize) {
@@ -627,6 +640,12 @@ impl World {
                 }
             }
             Event::Up { of, to, path } if !self.network.arrives(of, to, path) => {}
+            Event::Up { of, to, path } if self.is_starting(of) || self.is_starting(to) => {
+                if let Some(node) = self.node(of).filter(|_| !self.is_starting(of)) {
+                    node.liveness().note_starting_peer(self.id(to), self.time_of(of));
+                }
+                self.at(REDIAL_MS, Event::Up { of, to, path });
+            }
             Event::Up { of, to, path } => match self.network.impairment(of, to) {
                 // The transport's check for large packets fails, and it dials again.
                 Some(Impairment::BlackHole(_)) => {

@@ -7,6 +7,7 @@ use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::transport::{PeerFrameHandler, Transport};
 use leveret_cluster::wire::PeerFrame;
+use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
 use std::task::Waker;
@@ -76,8 +77,8 @@ impl PeerFrameHandler for PeerHandler {
         self.node.is_congested()
     }
 
-    fn is_starting(&self, node: NodeId) {
-        self.node.liveness().note_starting_peer(node);
+    fn is_starting(&self, node: NodeId, asked_at: Timestamp) {
+        self.node.liveness().note_starting_peer(node, asked_at);
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {

@@ -152,8 +152,8 @@ impl PeerFrameHandler for Lags {
 
     fn silent(&self, _: NodeId) {}
 
-    fn is_starting(&self, node: NodeId) {
-        assert_eq!(node, NodeId(2));
+    fn is_starting(&self, node: NodeId, asked_at: Timestamp) {
+        assert_eq!((node, asked_at), (NodeId(2), Timestamp(NOW)));
         self.starting.notify_one();
     }
 

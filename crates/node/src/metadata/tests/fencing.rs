@@ -150,7 +150,7 @@ fn with_slow_start(seed: u64) -> World {
     world.crash(0, 0);
     world.start(0);
     world.run_for(100);
-    world.node(1).unwrap().liveness().note_starting_peer(world.id(0));
+    world.node(1).unwrap().liveness().note_starting_peer(world.id(0), world.time());
     world
 }
 
@@ -169,8 +169,11 @@ fn fenced_node_awaits_the_peer_that_was_starting() {
     let incarnation = world.metadata().node(node).unwrap().incarnation;
     world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
     world.run_for(100);
-    world.node(1).unwrap().liveness().note_starting_peer(world.id(0));
+    let asked_at = world.time();
     world.command(ClusterCommand::Unfence { node, incarnation });
+    world.run_for(100);
+    // The answer to a dial during the fence arrives late.
+    world.node(1).unwrap().liveness().note_starting_peer(world.id(0), asked_at);
     world.run_for(2_000);
     assert!(world.metadata().is_live(world.id(0)) && world.metadata().is_live(node));
     assert!(!serves(&world, 1));

@@ -19,13 +19,15 @@ use super::registry::Member;
 
 #[derive(Default)]
 pub(crate) struct Expected {
-    /// The time of the last lease renewal. Timeouts advance only with leases, so a partitioned node
-    /// never stops waiting for a peer.
+    /// The time of the last lease renewal. The leases of fenced peers expire only by this time, so
+    /// a partitioned node keeps waiting for them.
     now: Timestamp,
     /// Processes that this node or one of its peers has exchanged frames with.
     heard: BTreeSet<Incarnation>,
     /// The latest process of each node that was found starting, or replaced by one that was.
     starting: BTreeMap<NodeId, Incarnation>,
+    /// When this node has last returned from a fence, or may have.
+    returned_at: Timestamp,
     /// Fenced nodes, even if forgotten, with the time by which their lease has certainly expired.
     leased_until: BTreeMap<NodeId, Timestamp>,
     /// Nodes that were fenced at an unknown time. The next lease renewal dates them.
@@ -41,14 +43,17 @@ impl Expected {
         self.heard.contains(&process)
     }
 
-    /// Records that a node's address was answered by a process that exchanges no frames yet.
-    pub(super) fn note_starting(&mut self, member: &Member) {
-        self.starting.insert(member.node, member.incarnation);
+    /// Records that a dial at `asked_at` has found a process that exchanges no frames yet.
+    pub(super) fn note_starting(&mut self, member: &Member, asked_at: Timestamp) {
+        if asked_at > self.returned_at {
+            self.starting.insert(member.node, member.incarnation);
+        }
     }
 
-    /// Waits for the starting processes again, because they do not wait for a fenced node.
-    pub(super) fn forget_starting(&mut self) {
+    /// Waits again for the processes found starting so far, which do not wait for a fenced node.
+    pub(super) fn note_return(&mut self, now: Timestamp) {
         self.starting.clear();
+        self.returned_at = now;
     }
 
     /// Records that a node was fenced at about `now`, while its lease may still have been valid.
@@ -100,7 +105,7 @@ mod tests {
     #[test]
     fn starting_process_is_skipped_only_once_a_majority_is_heard() {
         let (members, mut expected) = ([1, 2, 3].map(|n| member(n, n)), Expected::default());
-        expected.note_starting(&members[2]);
+        expected.note_starting(&members[2], Timestamp(1));
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
         expected.note_heard(Incarnation(2));
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2)]);

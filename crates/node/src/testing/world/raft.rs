@@ -90,6 +90,9 @@ impl World {
             if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
                 let durable = machine.store.figures().durable.0;
                 self.controller.heartbeat(machine.id, process.incarnation, durable, now);
+                if self.is_starting(of) {
+                    continue;
+                }
                 if self.reports_health && self.metadata().feature_level() >= FeatureLevel::V1 {
                     let health = process.node.health();
                     let round_trip = |peer| {

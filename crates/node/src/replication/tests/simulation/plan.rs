@@ -149,6 +149,8 @@ pub(super) struct Faults {
     /// Whether the controller pauses nodes with broken peer connections or stalled disks. Without
     /// that, a partial partition lasts, as when no node can be spared.
     pub(super) pause_nodes: bool,
+    /// How long a restarted node recovers before it exchanges frames, in milliseconds.
+    pub(super) start_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -441,6 +443,7 @@ impl Faults {
             // A lasting defect is the controller's to deal with.
             pause_nodes: mix.0.iter().any(|(fault, _)| fault.is_lasting())
                 || draws.flag("PauseNodes", 0.66),
+            start_ms: draws.one_of("SlowStart", 0.2, &[200, 1_000, 4_000]).unwrap_or(0),
             mix,
         }
     }

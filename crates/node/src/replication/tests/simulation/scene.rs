@@ -57,6 +57,7 @@ impl Scene {
         let mut world = World::at_level(&plan.roles, seed, level);
         (world.traces, world.reclaims, world.reports_health) =
             (traces, true, plan.faults.pause_nodes);
+        world.start_ms = plan.faults.start_ms;
         for queue in 0..plan.shared_queues().end {
             let policy = plan.queues[queue].policy(None, plan.queues[queue].bounds);
             if !policy.is_empty() {

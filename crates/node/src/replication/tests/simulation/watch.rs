@@ -392,8 +392,7 @@ impl Watch {
     }
 
     /// Records what is lost now that a node has crashed or is fenced: its non-durable queues, and
-    /// the transient bindings that a majority of the live nodes lacks. Restarted nodes do not wait
-    /// for a node that none of them has heard from.
+    /// the transient bindings that no live node has.
     pub(super) fn after_crash(&mut self, scene: &mut Scene) {
         for queue in 0..scene.plan.queues.len() {
             let id = scene.routes.id(queue);
@@ -414,7 +413,7 @@ impl Watch {
                 let is_durable = scene.plan.exchanges[exchange].is_durable
                     && scene.plan.queues[queue].is_durable();
                 let is_certain = scene.routes.is_certain(Target::Exchange(exchange), queue);
-                if !is_durable && (!is_certain || !is_in_every_majority(exchange, queue, scene)) {
+                if !is_durable && (!is_certain || !is_on_a_live_node(exchange, queue, scene)) {
                     scene.routes.doubt_binding(exchange, queue, &mut scene.ledger);
                 }
             }
@@ -460,14 +459,11 @@ fn binding(exchange: usize, queue: usize, scene: &Scene) -> BindingSpec {
     }
 }
 
-fn is_in_every_majority(exchange: usize, queue: usize, scene: &Scene) -> bool {
+fn is_on_a_live_node(exchange: usize, queue: usize, scene: &Scene) -> bool {
     let spec = binding(exchange, queue, scene);
     let world = &scene.world;
-    let live =
-        Vec::from_iter((0..world.len()).filter(|at| world.metadata().is_live(world.id(*at))));
-    let nodes = live.iter().filter_map(|at| world.node(*at));
-    let n_bound = nodes.filter(|node| node.state().topology().read().is_bound(&spec)).count();
-    n_bound > 0 && 2 * n_bound >= live.len()
+    let live = (0..world.len()).filter(|at| world.metadata().is_live(world.id(*at)));
+    live.filter_map(|at| world.node(at)).any(|node| node.state().topology().read().is_bound(&spec))
 }
 
 /// Returns the most groups that have waited for the disk in a machine's process. A checkpoint
