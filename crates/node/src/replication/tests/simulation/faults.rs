@@ -27,7 +27,8 @@ const BACKLOG_MS: u64 = 200;
 /// The errors of a wrong wall clock, in milliseconds.
 const SKEWS_MS: [i64; 3] = [45_000, -45_000, 7_200_000];
 
-/// The time in which a restored replica must catch up or leave the ISR, in milliseconds.
+/// The time after its start in which a restored replica must catch up or leave the ISR, in
+/// milliseconds.
 const CATCH_UP_MS: u64 = 12_000;
 
 /// The most machines in one run, including forgotten ones.
@@ -415,9 +416,10 @@ impl Run {
         let members = self.scene.members();
         members.iter().for_each(|at| self.crash(*at));
         self.scene.world.restore_disk(at, copy);
-        self.watch.after_restore(at, self.scene.world.now + CATCH_UP_MS);
+        let catch_up_ms = self.scene.world.start_ms + CATCH_UP_MS;
+        self.watch.after_restore(at, self.scene.world.now + catch_up_ms);
         members.iter().for_each(|at| self.scene.world.start(*at));
-        self.pass(CATCH_UP_MS);
+        self.pass(catch_up_ms);
         self.scene.disturb();
     }
 
