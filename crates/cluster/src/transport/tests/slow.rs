@@ -177,6 +177,7 @@ async fn peer_that_exchanges_no_frames_yet_is_reported_as_starting() {
     let address = listener.local_addr().unwrap().to_string();
     starting.listen(listener);
     starting.set_call_handler(Arc::new(Echo));
+    running.set_call_handler(Arc::new(Echo));
     let lags = Arc::new(Lags::default());
     running.start_peer_frames(Incarnation(10), Arc::clone(&lags) as _);
     running.add_peer(NodeId(2), &address);
