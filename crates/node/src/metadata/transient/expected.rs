@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn starting_process_is_skipped_only_once_a_majority_is_heard() {
-        let (members, mut expected) = ([1, 2, 3].map(|n| member(n, n)), Expected::default());
+        let members = [1, 2, 3].map(|n| member(n, n));
+        let mut expected = Expected::default();
         expected.note_starting(&members[2], Timestamp(1));
         assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
         expected.note_heard(Incarnation(2));
