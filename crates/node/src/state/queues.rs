@@ -119,6 +119,16 @@ impl QueueCell {
         self.replica.set_present(false);
     }
 
+    /// Returns whether the replica still leads in an epoch before `epoch`. Locks the queue.
+    pub(crate) fn leads_before(&self, epoch: Epoch) -> bool {
+        if !self.replica.is_present() {
+            return false;
+        }
+        let _queue = self.queue.lock();
+        let driver = self.replica.lock();
+        driver.as_ref().and_then(|it| it.replica()?.leader_epoch()).is_some_and(|own| own < epoch)
+    }
+
     /// Returns whether any messages are stored on disk while the queue has a log.
     pub(crate) fn is_stored(&self) -> bool {
         self.persistence.is_some()

@@ -1,5 +1,7 @@
 //! Tests of consumes and publishes that are under way when their own node is elected.
 
+use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{BrokerError, Command, ConsumerId, QueueId};
@@ -81,6 +83,47 @@ fn ttl_does_not_count_from_an_election_that_the_node_learns_of_late() {
     assert_eq!(cell.queue.lock().counts().ready, 1);
     run(&mut world, 100);
     assert_eq!(cell.queue.lock().counts().ready, 0);
+}
+
+#[test]
+fn publish_waits_until_a_leader_that_is_elected_again_has_begun_its_epoch() {
+    const N_OTHERS: usize = 40;
+    let mut world = World::new(5, 1);
+    (0..N_OTHERS).for_each(|n| _ = world.declare(0, &format!("other{n}")));
+    let mirrors = [
+        ("ha-mode", ParameterValue::String("exactly".into())),
+        ("ha-params", ParameterValue::Integer(2)),
+    ];
+    world.set_policy("q", &mirrors);
+    let queue = world.declare(0, "q");
+    world.run_until("two replicas", |world| world.in_sync(queue).len() == 2);
+    let follower = world.in_sync(queue).into_iter().find(|at| *at != 0).unwrap();
+    let origin = (1..5).find(|at| *at != follower).unwrap();
+    world.crash(follower, 0);
+    world.run_until("one replica", |world| world.in_sync(queue) == [0]);
+    let node = world.id(0);
+    let incarnation = world.metadata().node(node).unwrap().incarnation;
+    world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    run(&mut world, 100);
+    // The origin follows the new epoch first, and the leader takes many steps to do so.
+    world.set_raft_partitioned(0, true);
+    world.command(ClusterCommand::Unfence { node, incarnation });
+    run(&mut world, 100);
+    Limits::set(|limits| limits.queues_per_step = 1);
+    world.set_raft_partitioned(0, false);
+    world.run_until("the node leads", |world| world.node(0).unwrap().state().peers().leads(queue));
+    let mut client = Client::new(world.node(origin).unwrap(), world.time());
+    client.publish(queue, &["m"]);
+    let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+    world.run_until("the message arrives", |_| cell.queue.lock().n_messages() == 1);
+    let epoch = world.metadata().queue(queue).unwrap().epoch;
+    assert_eq!(
+        cell.replica.lock().as_ref().unwrap().replica().unwrap().leader_epoch(),
+        Some(epoch)
+    );
+    run(&mut world, 1_000);
+    client.look();
+    assert_eq!(client.accepted(), [1]);
 }
 
 #[test]
