@@ -57,6 +57,8 @@ pub(crate) struct Transients {
     pub(super) expected: Expected,
     /// Whether this node is down or forgotten, also after a drain.
     is_fenced: bool,
+    /// The log position of this node's last fencing or snapshot.
+    interrupted_at: LogPosition,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
     /// Whether this node was in sync at its last lease renewal, and has not been fenced since.
@@ -178,12 +180,12 @@ impl RegistryUpdate<'_> {
     /// without it, although it may have declared the same names. Claims from before this node's own
     /// fencing keep their rank.
     fn outrank_queues_of(&mut self, node: NodeId) {
-        let Transients { registry, gossip, is_fenced, .. } = &*self.state;
+        let Transients { registry, interrupted_at, is_fenced, .. } = &*self.state;
         if node == self.me.node || *is_fenced || !registry.is_replicated() {
             return;
         }
         let settled = self.sync.acks.settled_with(node);
-        let claims = registry.open_claims(self.topology, gossip.since, settled);
+        let claims = registry.open_claims(self.topology, *interrupted_at, settled);
         for some in claims.chunks(Limits::get().transient_entries_per_step) {
             self.state.registry.renew_claims(some);
             self.reconcile();
@@ -234,6 +236,10 @@ impl RegistryUpdate<'_> {
         let (members, is_fenced) =
             self.sync.peers.with_metadata(|all| (members(all), !all.is_live(self.me.node)));
         self.state.is_fenced = is_fenced;
+        if self.loses_member_while_syncing(&members) {
+            // The other peers may have fetched its set since they sent their own.
+            self.ask_peers_again();
+        }
         let has_changed = self.state.registry.set_members(members);
         if has_changed {
             self.recheck_queues();
@@ -253,6 +259,14 @@ impl RegistryUpdate<'_> {
         }
     }
 
+    /// Returns whether this node does not serve yet, and a live process is not live in `members`.
+    fn loses_member_while_syncing(&self, members: &[Member]) -> bool {
+        let registry = &self.state.registry;
+        registry.is_replicated()
+            && !self.sync.state.is_synced_with_peers()
+            && registry.members().iter().any(|it| it.is_live && !members.contains(it))
+    }
+
     /// Marks the first queues of the changed members as dirty. Feature level 0 cannot withhold its
     /// acknowledgements, so it takes all of them.
     fn recheck_queues(&mut self) {
@@ -270,6 +284,11 @@ impl RegistryUpdate<'_> {
     /// Stops serving clients until every peer has sent its state again, because peers may have
     /// confirmed changes without waiting for this node.
     fn resync(&mut self) {
+        self.state.interrupted_at = self.state.registry.position();
+        self.ask_peers_again();
+    }
+
+    fn ask_peers_again(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.state.was_serving = false;
         self.sync.acks.forget_acks();

@@ -143,6 +143,29 @@ fn node_stops_serving_when_a_majority_restarts_below_level_4() {
     assert_converged(&ready(world), "after the partition");
 }
 
+#[test]
+fn starting_node_gets_what_a_peer_has_fetched_from_a_node_that_is_lost() {
+    for restarts in [false, true] {
+        let mut world = ready(World::new(3, 40));
+        apply(&mut world, 0, Command::DeclareExchange(transient_exchange("x")));
+        let before = table(&world, 0);
+        restart_majority_behind_a_cut(&mut world);
+        world.run_for(2_000);
+        world.heal_between(0, 2);
+        world.run_until("machine 2 has the exchange", |world| table(world, 2) == before);
+        let node = world.id(0);
+        let incarnation = world.metadata().node(node).unwrap().incarnation;
+        world.crash(0, 0);
+        world.heal_between(0, 1);
+        match restarts {
+            true => world.start(0),
+            false => world.command(ClusterCommand::Fence { node, incarnation, lease_over: true }),
+        }
+        world.run_until("machine 1 serves", |world| serves(world, 1));
+        assert_eq!(table(&world, 1), before, "restarts: {restarts}");
+    }
+}
+
 /// Returns a world whose machine 0 has restarted, and is known to machine 1 as still starting.
 fn with_slow_start(seed: u64) -> World {
     let mut world = ready(World::new(3, seed));

@@ -32,8 +32,8 @@ pub(crate) struct Gossip {
     /// The version vectors at the last two lease renewals, newest first. A peer that lacks part of
     /// the older one has missed a batch.
     seen: [VersionVector; 2],
-    /// A peer's full set is valid only from this log position on, because this node may have been
-    /// fenced before it.
+    /// A peer's full set is valid only from this log position on, because this node or another may
+    /// have been fenced before it.
     pub(super) since: LogPosition,
     /// Whether withheld acknowledgements have become due.
     pub(super) owes_acks: bool,
