@@ -99,9 +99,12 @@ impl LetterRoom<'_> {
     }
 
     /// Returns how many dead letters a deleted queue may send now. Unanswered copies may be for an
-    /// unavailable queue, so while it has any, the messages for such queues count too.
+    /// unavailable queue, so while it has any, the messages for such queues count too. So do all
+    /// reads of the node, because a large letter keeps the bytes of its chunk.
     pub(crate) fn step_of(self, queue: &QueueMeta, has_unanswered: bool) -> u64 {
-        if has_unanswered && self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE) {
+        let memory = self.0.memory();
+        let in_flight = memory.used_for(MemoryUse::Unstored) + memory.used_for(MemoryUse::Reads);
+        if has_unanswered && in_flight > memory.limits().total / UNSTORED_SHARE {
             return 0;
         }
         let topology = self.0.topology().read();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::Bytes;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{
     Block, Body, ChannelKey, ConfirmOutcome, ConfirmRun, NewRecord, PublishBatch, QueueId,
@@ -29,6 +30,8 @@ pub(crate) struct Publisher {
     waiting: BTreeMap<u64, u32>,
     /// Whether each message has its number as its deduplication header.
     deduplicated: bool,
+    /// Whether the bodies stay outside their blocks, as the large ones of real clients do.
+    shares_bodies: bool,
 }
 
 impl Publisher {
@@ -51,12 +54,18 @@ impl Publisher {
             last_tag: 0,
             waiting,
             deduplicated: false,
+            shares_bodies: false,
         }
     }
 
     /// Gives each message its number as its deduplication header.
     pub(crate) fn deduplicated(mut self) -> Self {
         self.deduplicated = true;
+        self
+    }
+
+    pub(crate) fn sharing_bodies(mut self) -> Self {
+        self.shares_bodies = true;
         self
     }
 
@@ -77,13 +86,14 @@ impl Publisher {
         for number in numbers {
             self.last_tag += 1;
             self.waiting.insert(self.last_tag, number);
+            let body = Bytes::from(body(number, world.body_bytes));
             block.push(&NewRecord {
                 address: b"\x00\x04main",
                 properties: &properties(self.deduplicated.then_some(number)),
                 persistent,
                 priority: 0,
                 expires_at: None,
-                body: Body::Inline(&body(number, world.body_bytes)),
+                body: if self.shares_bodies { Body::Shared(&body) } else { Body::Inline(&body) },
             });
         }
         let run = ConfirmRun { first_record: 0, n: block.len(), channel: self.channel, first_tag };

@@ -5,6 +5,7 @@ use leveret_engine::limits::{
 };
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Value};
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use super::{text, wait_in_sync};
 use crate::testing::amqp::{bind, table};
@@ -45,7 +46,7 @@ impl Backlog {
         }
         assert_eq!(world.leader(source).unwrap_or(0), 0);
         world.body_bytes = BODY_BYTES;
-        let mut publisher = Publisher::connect(&world, 0, source);
+        let mut publisher = Publisher::connect(&world, 0, source).sharing_bodies();
         (0..N).for_each(|number| publisher.publish(&mut world, [number]));
         let mut backlog = Self { world, source, target };
         for _ in 0..20 {
@@ -108,7 +109,10 @@ fn expiry_moves_a_backlog_in_bounded_memory_and_small_nodes_send_less() {
 
 /// Returns a backlog whose queue was deleted while most of it waited as paged-out dead letters.
 fn deleted_with_letters(is_mirrored: bool) -> Backlog {
-    let mut backlog = Backlog::new(is_mirrored, false);
+    delete_with_letters(Backlog::new(is_mirrored, false), is_mirrored)
+}
+
+fn delete_with_letters(mut backlog: Backlog, is_mirrored: bool) -> Backlog {
     let world = &mut backlog.world;
     let mut policy = vec![("max-length", ParameterValue::Integer(8))];
     policy.extend(is_mirrored.then(|| ("ha-mode", text("all"))));
@@ -130,6 +134,22 @@ fn deleted_queue_sends_its_paged_out_dead_letters_and_then_frees_the_disk() {
         assert_eq!(world.n_slots(0), 1);
         assert_eq!(drain(&mut world, target), Vec::from_iter(0..N - 8));
     }
+}
+
+#[test]
+fn deleted_queue_reads_its_dead_letters_no_faster_than_their_target_confirms() {
+    const BUDGET_BYTES: usize = 16 << 20;
+    let backlog = Backlog::new(false, false);
+    let node = backlog.world.node(0).unwrap().clone();
+    node.memory().set_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+    let Backlog { mut world, target, .. } = delete_with_letters(backlog, false);
+    for _ in 0..1_000 {
+        node.limit_memory(BUDGET_BYTES / 2);
+        world.run_for(10);
+        let read = node.memory().used_for(MemoryUse::Reads);
+        assert!(read <= BUDGET_BYTES, "{read} bytes of letters are in memory");
+    }
+    assert_eq!(drain(&mut world, target), Vec::from_iter(0..N - 8));
 }
 
 #[test]
