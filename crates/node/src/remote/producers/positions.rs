@@ -4,7 +4,6 @@
 //! A replicated queue has this state in its log. Local producers end with the process, so their
 //! positions are not stored. Nothing is written below feature level 1.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
@@ -20,10 +19,6 @@ use leveret_engine::{ConfirmOutcome, Effects, Queue, QueueId};
 use super::{ProducerProgress, ProducerTable};
 use crate::state::{NodeState, Peers, QueueCell, node_of_id, producer_channel};
 
-/// The maximum number of producers in a queue's checkpoint. Beyond it the oldest are omitted, and
-/// their resends after a restart are enqueued again.
-const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
-
 /// The maximum number of missing ranges in a stored position. Older ones are merged into one range,
 /// so an accepted publish between them is enqueued again if it is resent after a restart. A
 /// rejected publish is never confirmed by mistake.
@@ -35,8 +30,6 @@ pub(crate) struct ProducerPositions {
     peers: Arc<Peers>,
     producers: Arc<ProducerTable>,
 }
-
-type ProgressMap = BTreeMap<(QueueId, ProducerId), ProducerProgress>;
 
 impl ProducerProgress {
     /// Returns the publish numbers that the queue has accepted.
@@ -105,10 +98,9 @@ impl ProducerPositions {
 
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
-        let mut table = self.producers.progress.lock();
-        let stored = of_queue(&mut table, queue).rev().filter(|(_, progress)| progress.is_stored);
-        let newest = stored.take(PRODUCERS_MAX);
-        Producers(newest.map(|(producer, progress)| (producer, progress.position())).collect())
+        let table = self.producers.progress.lock();
+        let stored = table.range(super::keys_of(queue)).filter(|(_, it)| it.is_stored);
+        Producers(stored.map(|((_, producer), it)| (*producer, it.position())).collect())
     }
 
     /// Removes an ended producer's position from memory and from disk.
@@ -161,15 +153,6 @@ impl ProducerPositions {
         let _queue = cell.queue.lock();
         self.state.journal().store_positions(cell, ended);
     }
-}
-
-/// Returns the producers of a queue, oldest first.
-fn of_queue(
-    table: &mut ProgressMap,
-    queue: QueueId,
-) -> impl DoubleEndedIterator<Item = (ProducerId, &mut ProducerProgress)> {
-    let all = table.range_mut(super::keys_of(queue));
-    all.map(|((_, producer), progress)| (*producer, progress))
 }
 
 #[cfg(test)]

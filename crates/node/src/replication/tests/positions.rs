@@ -151,13 +151,13 @@ fn positions_of_ended_producers_are_not_recovered() {
 }
 
 #[test]
-fn a_checkpoint_has_a_bounded_number_of_producers() {
+fn a_checkpoint_has_the_position_of_every_producer() {
     let mut world = World::new(3, 115);
     let queue = world.declare(0, "main");
     let clients = Vec::from_iter((0..10).map(|_| client(&mut world, queue)));
     let stored = world.node(0).unwrap().remote().positions().stored_positions(queue).0.into_keys();
-    let newest = clients[2..].iter().map(|client| client.channel.connection.0);
-    assert!(stored.map(|producer| producer.channel).eq(newest));
+    let all = clients.iter().map(|client| client.channel.connection.0);
+    assert!(stored.map(|producer| producer.channel).eq(all));
 }
 
 #[test]
