@@ -2,7 +2,7 @@
 //!
 //! Every node reports its connections and its disk to the Raft leader. A *fault* is a stalled disk,
 //! or a partial partition: two running nodes without a connection. An excluded node gets no lease,
-//! is fenced once its last lease has expired, and stays fenced while the fault lasts. The live
+//! is fenced if the fault outlasts its last lease, and stays fenced while the fault lasts. The live
 //! nodes therefore all reach each other, and every queue leader among them can be used through any
 //! node. Where no node can be excluded, the queue leaders [move](moves) instead.
 
@@ -290,9 +290,11 @@ impl HealthMonitor {
         self.excluded.contains_key(&node)
     }
 
-    /// Returns whether a node has been excluded for so long that its last lease has expired.
+    /// Returns whether a node has been excluded for so long that its last lease has expired, and
+    /// still shows a fault. An operator who has ended the fault does not expect a fence.
     pub(super) fn must_fence(&self, node: NodeId, now: Timestamp) -> bool {
         self.excluded.get(&node).is_some_and(|since| now.since(*since) >= LEASE_OVER_MS)
+            && self.faults.iter().any(|(fault, seen)| fault.involves(node) && seen.last == now)
     }
 
     /// Returns whether a fenced node may serve beside the live nodes and those in `returning`.

@@ -100,6 +100,23 @@ fn a_cut_pauses_one_node_until_it_heals() {
 }
 
 #[test]
+fn excluded_node_is_fenced_only_while_its_fault_shows() {
+    for (returns, expected) in [(false, vec![]), (true, vec!["fence 2"])] {
+        let mut cluster = Cluster::new(3);
+        cluster.cut(1, &[2]);
+        assert_eq!(cluster.run(7_500), [""; 0]);
+        assert!(!cluster.controller.grants_lease(NodeId(2)));
+        cluster.missing.clear();
+        assert_eq!(cluster.run(1_000), [""; 0]);
+        if returns {
+            cluster.cut(1, &[2]);
+        }
+        assert_eq!(cluster.run(1_500), expected);
+        assert!(cluster.controller.grants_lease(NodeId(2)));
+    }
+}
+
+#[test]
 fn gap_in_the_reports_of_an_excluded_node_does_not_delay_its_fence() {
     let mut cluster = Cluster::new(3);
     cluster.cut(1, &[2]);
