@@ -55,7 +55,11 @@ impl Run {
         (0..self.users.len()).for_each(|seat| self.disconnect(seat));
         self.serve_all();
         self.check_sequences();
-        self.wait_until(RECOVERY_MS, |run| rest::check(&run.scene, &run.fleet.workers()));
+        self.wait_until(RECOVERY_MS, |run| {
+            // Polls in step with the heartbeats would always find a disk survey under way.
+            run.pass(10);
+            rest::check(&run.scene, &run.fleet.workers())
+        });
         if self.scene.world.random.random_ratio(1, 4) {
             self.check_acks_are_durable();
         }

@@ -81,7 +81,10 @@ impl Run {
         for _ in 0..100 {
             if node.state().lease_until() > lease {
                 let id = self.scene.world.id(at);
-                return node.with_metadata(|metadata| is_safe_to_stop(metadata, id));
+                let connected = node.state().peers().connected_nodes();
+                return node.with_metadata(|metadata| {
+                    is_safe_to_stop(metadata, id) && !has_returning_node(metadata, &connected)
+                });
             }
             self.pass(10);
         }
@@ -193,7 +196,14 @@ impl Run {
     }
 }
 
-/// Returns whether `node-is-quorum-critical` and `node-is-mirror-sync-critical` pass on a node.
+/// Returns whether a data node runs but is not in service, which fails both health checks.
+fn has_returning_node(metadata: &Metadata, connected: &[NodeId]) -> bool {
+    let mut nodes = connected.iter().filter_map(|id| metadata.node(*id));
+    nodes.any(|node| node.role == NodeRole::Data && !node.is_live())
+}
+
+/// Returns whether the queues let `node-is-quorum-critical` and `node-is-mirror-sync-critical` pass
+/// on a node.
 fn is_safe_to_stop(metadata: &Metadata, node: NodeId) -> bool {
     let Some(own) = metadata.node(node) else { return false };
     metadata.queues().all(|(queue, assignment)| {
