@@ -105,11 +105,6 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
     let body = r#"{"count":1,"ackmode":"ack_requeue_true","encoding":"auto"}"#;
     let (status, got) = nodes[2].http().request("POST", "/api/queues/%2f/of-0/get", body);
     assert_eq!((status, got.as_array().unwrap().len()), (200, 1), "{got}");
-    // The requeue and the purge reach the leader over different connections.
-    let first = "/api/leveret/queues/%2f/of-0/messages?count=1";
-    wait_for_response("the message is requeued", &nodes[0], first, |seen| {
-        seen[0]["redelivered"] == true
-    });
     let (status, _) = nodes[2].http().request("DELETE", "/api/queues/%2f/of-0/contents", "");
     assert_eq!(status, 204);
     wait_for_response("the queue is empty", &nodes[1], "/api/queues/%2f/of-0", |one| {

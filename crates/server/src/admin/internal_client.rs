@@ -32,6 +32,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// size, and after a timeout the next migration run stores it a second time.
 const PUT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long a get waits for the queue's leader to settle its messages. It then answers anyway.
+const SETTLE_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// The maximum number of messages of one get. Each costs a few hundred bytes until the response is
 /// written.
 const GET_MESSAGES_MAX: u64 = 50_000;
@@ -200,8 +203,23 @@ pub(crate) async fn get(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminGet)
         Ok(())
     };
     let outcome = with_timeout(REQUEST_TIMEOUT, work).await;
+    if !no_ack && !messages.is_empty() && node.membership().is_some() {
+        // The result stands even if the queue is deleted or down by now.
+        _ = with_timeout(SETTLE_WAIT_MAX, await_leader(node, clock, &request)).await;
+    }
     // Auto-acknowledged messages have left the queue, so returning an error would lose them.
     if no_ack && !messages.is_empty() { Ok(messages) } else { outcome.map(|()| messages) }
+}
+
+/// Waits until the queue's leader has this node's settlements. The caller's next request, such as a
+/// purge, may reach the leader over another connection.
+async fn await_leader(
+    node: &Arc<Node>,
+    clock: &Arc<Clock>,
+    request: &AdminGet,
+) -> Result<(), AdminError> {
+    let session = InternalSession::open(node, clock, &request.user, &request.vhost, false);
+    session.await?.check_queue(&request.queue).await
 }
 
 /// Reads messages without changing the queue. Waits for those that must be loaded from disk.

@@ -5,6 +5,7 @@ use crate::clock::Clock;
 use leveret_engine::auth::User;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::AdminError;
+use leveret_frontend::declarer::TopologyRequest;
 use leveret_frontend::internal::{FetchedMessage, Request, Response};
 use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::{Confirmation, LocalClient, Put};
@@ -70,6 +71,12 @@ impl InternalSession {
             Response::Message(message) => Ok(Some(message)),
             _ => Ok(None),
         }
+    }
+
+    /// Declares a queue passively, which its leader answers.
+    pub(crate) async fn check_queue(&mut self, queue: &str) -> Result<(), AdminError> {
+        let check = TopologyRequest::CheckQueue { name: queue.to_owned() };
+        self.call(Request::Topology(Box::new(check))).await.map(drop)
     }
 
     /// Waits for the next publisher confirm.
