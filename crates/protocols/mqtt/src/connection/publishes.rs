@@ -4,7 +4,7 @@
 //! confirmed it, so a crash between the two never loses it. The queues recognise it by its
 //! [send id](super::send_ids) when the client then sends it again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ClientState, Confirmation, Output, check_body_size};
@@ -53,6 +53,9 @@ struct Unanswered {
     is_confirmed: bool,
     /// Whether it was not routed, because it is refused or repeats a QoS 2 message.
     is_skipped: bool,
+    /// Whether it is a QoS 2 message that the next connection would route again.
+    is_open: bool,
+    retain: bool,
     save: SaveNumber,
 }
 
@@ -100,9 +103,13 @@ impl Publishes {
         self.received.extend(state.received.iter().map(|(id, digest)| (*id, stored(*digest))));
     }
 
-    /// Returns the QoS 2 messages that must not be routed again.
+    /// Returns the QoS 2 messages that must not be routed again. A retained one behind an open one
+    /// is left to its send id: the resend of the older one would otherwise replace it for good.
     pub(super) fn stored(&self) -> Vec<(u16, u32)> {
-        let stored = self.received.iter().filter(|(_, it)| it.is_confirmed);
+        let behind_open = self.unanswered.iter().skip_while(|it| !it.is_open);
+        let later = behind_open.filter(|it| it.retain && !it.is_skipped && self.send_ids.is_some());
+        let later = BTreeSet::from_iter(later.map(|it| it.id));
+        let stored = self.received.iter().filter(|(id, it)| it.is_confirmed && !later.contains(id));
         stored.map(|(id, it)| (*id, it.digest)).collect()
     }
 
@@ -209,6 +216,8 @@ impl Publishes {
             reason,
             is_confirmed: false,
             is_skipped,
+            is_open: is_new && qos == 2,
+            retain,
             save,
         });
         Ok(Flow::Done)
@@ -357,6 +366,7 @@ impl Publishes {
                 let id = publish.id;
                 let is_first = publish.qos == 2 && !publish.is_skipped;
                 *n_unconfirmed_qos2 -= usize::from(is_first);
+                publish.is_open &= !is_stored && version != Version::V5;
                 if is_stored && is_first {
                     received.entry(id).and_modify(|it| it.is_confirmed = true);
                     publish.save = publish.save.max(saves.note_qos2_change(session));
@@ -390,13 +400,15 @@ impl Publishes {
         version: Version,
         out: &mut Output,
     ) -> Result<(), Fault> {
-        let is_ready = |it: &mut Unanswered| it.is_confirmed && saves.is_complete(it.save);
-        while let Some(Unanswered { id, qos, reason, .. }) = self.unanswered.pop_front_if(is_ready)
+        let is_ready = |it: &&Unanswered| it.is_confirmed && saves.is_complete(it.save);
+        while let Some(&Unanswered { id, qos, reason, .. }) =
+            self.unanswered.front().filter(is_ready)
         {
-            self.n_answered += 1;
             if reason.is_error() && version != Version::V5 {
                 return Err(Fault::new(reason, "a queue has refused a message"));
             }
+            self.unanswered.pop_front();
+            self.n_answered += 1;
             let kind = if qos == 1 { AckKind::Ack } else { AckKind::Received };
             put_ack(out.buf(), version, kind, id, reason);
         }

@@ -102,6 +102,26 @@ fn resend_is_recognised_after_a_new_message_has_passed_it() {
 }
 
 #[test]
+fn latest_message_stays_retained_if_only_an_earlier_one_is_resent_as_new() {
+    let retained =
+        |first: u8, id, payload: &[u8]| packet(first | 1, &[&text("t"), &[0, id], payload]);
+    let both = |first| [retained(first, 1, &[b'x'; 50]), retained(first, 2, b"latest")].concat();
+    let mut world = world();
+    let overflow = ("overflow".into(), "reject-publish".into());
+    world.set_policy(vec![("max-length-bytes".into(), 20_i64.into()), overflow]);
+    world.leave_subscription("subscriber", "t");
+    let client = world.resume_3("publisher");
+    world.send(client, &both(NEW));
+    assert_eq!(world.n_ready("subscriber"), 1);
+    world.set_policy(vec![("max-length".into(), 9_i64.into())]);
+    let client = world.resume_3("publisher");
+    assert_eq!(world.ask(client, &both(RESENT)), [[0x50, 2, 0, 1], [0x50, 2, 0, 2]]);
+    assert_eq!(world.n_ready("subscriber"), 2);
+    let reader = world.clean("reader");
+    assert_eq!(world.subscribe(reader, "t", 0).1, [publish(0x31, "t", 0, "latest")]);
+}
+
+#[test]
 fn connection_that_ends_in_order_leaves_no_message_to_recognise() {
     let mut world = world();
     world.leave_subscription("subscriber", "t");
