@@ -186,7 +186,11 @@ impl Run {
     pub(super) fn sync_replicas(&mut self, copies: bool) {
         let is_synced = |record: &QueueAssignment| record.replicas.iter().all(|it| it.is_in_sync());
         let mut asked_at = 0;
+        let started_at = self.scene.world.now;
         self.wait_until(RECOVERY_MS, |run| {
+            // Until the queues are drained, a backlog can trickle through a full queue with a TTL.
+            let is_late = run.scene.world.now > started_at + RECOVERY_MS / 2;
+            let may_lag = copies && is_late && rest::has_waiting_letters(&run.scene);
             let world = &mut run.scene.world;
             let lagging = world.metadata().queues().filter(|(_, record)| !is_synced(record));
             let lagging = Vec::from_iter(lagging.map(|(id, _)| id));
@@ -200,7 +204,7 @@ impl Run {
                 Some(queue) => Err(format!("L1: a follower of queue {queue} does not catch up")),
                 None => {
                     run.check_replicas_are_restored()?;
-                    rest::check_replicas_are_equal(&run.scene)
+                    rest::check_replicas_are_equal(&run.scene, may_lag)
                 }
             }
         });

@@ -144,6 +144,10 @@ impl OpenRequest {
         match self.request {
             Request::DeleteQueue { queue, .. } => {
                 scene.look_for_deletions();
+                // A conversion that the deletion has overtaken brings the queue back for a moment.
+                if scene.routes.id(queue).is_some_and(|id| scene.is_deleted_at_home(id)) {
+                    scene.routes.orphan(queue);
+                }
                 scene.routes.delete_ended(queue);
             }
             Request::Purge(queue) => scene.ledger.purge_ended(queue, self.sent_at, None),

@@ -67,7 +67,7 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
             .or_else(|| difference(&own, transient.get_or_insert_with(|| own.clone())));
         ensure!(differs.is_none(), "T3: the routing table of machine {at} differs in {differs:?}");
     }
-    check_replicas_are_equal(scene)
+    check_replicas_are_equal(scene, false)
 }
 
 /// Describes a command that only one of two lists has.
@@ -107,19 +107,31 @@ fn check_no_sessions(node: &Node, scene: &Scene, workers: &[ConnectionId]) -> Re
     Ok(())
 }
 
-/// Checks that all in-sync replicas have their leader's messages.
-pub(super) fn check_replicas_are_equal(scene: &Scene) -> Result<(), String> {
+/// Returns whether a queue holds a dead letter or a delayed message for another.
+pub(super) fn has_waiting_letters(scene: &Scene) -> bool {
+    let nodes = scene.members().into_iter().filter_map(|at| scene.world.running(at));
+    nodes.flat_map(|node| node.state().queues().all()).any(|cell| {
+        let counts = cell.queue.lock().counts();
+        counts.dead + counts.delayed > 0
+    })
+}
+
+/// Checks that all in-sync replicas have their leader's messages. With `may_lag`, only those that
+/// have applied the same ops are compared.
+pub(super) fn check_replicas_are_equal(scene: &Scene, may_lag: bool) -> Result<(), String> {
     let world = &scene.world;
     for (queue, _) in world.metadata().queues() {
         let messages = |at| {
             let cell = world.running(at)?.state().queues().get(queue)?;
             Some(Vec::from_iter(cell.queue.lock().live_ranges().flat_map(|(_, ranges, _)| ranges)))
         };
+        let last_op = |at| world.running(at)?.state().queues().get(queue)?.queue.lock().last_op();
         let of_leader = world.leader(queue).and_then(messages);
         ensure!(of_leader.is_some(), "L1: queue {queue} has no leader");
         for at in world.in_sync(queue) {
+            let lags = last_op(at).is_some() && last_op(at) < world.leader(queue).and_then(last_op);
             ensure!(
-                messages(at) == of_leader,
+                may_lag && lags || messages(at) == of_leader,
                 "D1: queue {queue} is in sync on {at} with other messages"
             );
         }

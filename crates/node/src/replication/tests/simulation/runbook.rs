@@ -167,8 +167,8 @@ impl Run {
     /// Stops a machine and forgets it. In a long run, the cluster first replaces it by itself.
     pub(super) fn remove(&mut self, at: usize) {
         self.stop(at);
-        // A node that was excluded for a healed partition can be fenced after the waits have
-        // passed. The cluster then refuses to forget this one, so the operator starts it again.
+        // Health reports lag, so a partition that has just healed can fence a node after the waits.
+        // The cluster then refuses to forget this one, so the operator starts it again.
         if self.last_replicas(at).next().is_some() {
             self.heal_all();
             self.wait_for_responses();

@@ -214,6 +214,10 @@ impl Scene {
         if self.assigned.contains(&id) || self.world.metadata().queue(id).is_some() {
             return None;
         }
+        self.creator(id)
+    }
+
+    fn creator(&self, id: QueueId) -> Option<usize> {
         let membership = |at| self.world.node(at)?.membership();
         (0..self.world.len())
             .find(|at| membership(*at).is_some_and(|it| is_created_by(id, it.incarnation)))
@@ -224,6 +228,12 @@ impl Scene {
             Some(node) => node.state().queues().get(id).is_some(),
             None => self.world.committed_topology().queue_by_id(id).is_some(),
         }
+    }
+
+    /// Returns whether the process that has created a non-durable queue has given it up.
+    pub(super) fn is_deleted_at_home(&self, id: QueueId) -> bool {
+        let creator = self.creator(id).and_then(|at| self.world.node(at));
+        creator.is_some_and(|node| node.state().queues().get(id).is_none_or(|it| it.is_deleting()))
     }
 
     /// Tells the checkers about the queues that have gone.
