@@ -19,7 +19,7 @@ use leveret_engine::view::{
 use leveret_frontend::internal::{PackedMessage, Publish, Request};
 use leveret_frontend::{Confirmation, Put, encode_address};
 use leveret_management::fetch_bytes_max;
-use leveret_node::Node;
+use leveret_node::{Leads, Node};
 use session::InternalSession;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,7 +203,8 @@ pub(crate) async fn get(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminGet)
         Ok(())
     };
     let outcome = with_timeout(REQUEST_TIMEOUT, work).await;
-    if !no_ack && !messages.is_empty() && node.membership().is_some() {
+    let leader = node.find_queue(&request.vhost, &request.queue).map(|it| node.leader_of(it.id));
+    if !no_ack && !messages.is_empty() && matches!(leader, Ok(Leads::There(_))) {
         // The result stands even if the queue is deleted or down by now.
         _ = with_timeout(SETTLE_WAIT_MAX, await_leader(node, clock, &request)).await;
     }
