@@ -259,7 +259,7 @@ impl RegistryUpdate<'_> {
         }
     }
 
-    /// Returns whether this node does not serve yet, and a live process is not live in `members`.
+    /// Returns whether this node does not serve yet, and a process that was live no longer is.
     fn loses_member_while_syncing(&self, members: &[Member]) -> bool {
         let registry = &self.state.registry;
         registry.is_replicated()
@@ -288,6 +288,7 @@ impl RegistryUpdate<'_> {
         self.ask_peers_again();
     }
 
+    /// Discards the peers' sets and acknowledgements. The next lease renewal asks for new ones.
     fn ask_peers_again(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.state.was_serving = false;
