@@ -3,9 +3,11 @@
 //! that only copies fill it. No alarm is raised: a disk that exceeds its size stands for one.
 
 use leveret_cluster::metadata::{ReplicaRole, SyncMode};
+use leveret_engine::Overflow;
 use rand::seq::IndexedRandom;
 
 use super::{Run, trace};
+use crate::node::Node;
 
 /// The size of a disk that no run fills, in bytes.
 pub(super) const AMPLE_BYTES: u64 = 1 << 40;
@@ -48,12 +50,12 @@ impl Run {
     }
 
     /// Lets the dead letters arrive that can, because they would fill the disk like publishes.
+    /// A new leader applies its length limit only once it may deliver.
     fn await_dead_letters(&mut self) {
         for _ in 0..WATCHED_MS / 100 {
             let world = &self.scene.world;
-            let nodes = (0..world.len()).filter_map(|at| world.node(at));
-            let mut cells = nodes.flat_map(|node| node.state().queues().all());
-            if cells.all(|cell| cell.queue.lock().counts().dead == 0) {
+            let mut nodes = (0..world.len()).filter_map(|at| world.node(at));
+            if !nodes.any(|node| expects_dead_letters(node)) {
                 return;
             }
             self.pass(100);
@@ -99,4 +101,14 @@ impl Run {
             }
         }
     }
+}
+
+fn expects_dead_letters(node: &Node) -> bool {
+    node.state().queues().all().iter().any(|cell| {
+        let queue = cell.queue.lock();
+        let counts = queue.counts();
+        let is_too_long = queue.settings().max_length.is_some_and(|max| counts.ready > max);
+        counts.dead > 0
+            || is_too_long && queue.is_leader() && queue.settings().overflow == Overflow::DropHead
+    })
 }

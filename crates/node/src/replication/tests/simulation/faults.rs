@@ -455,7 +455,8 @@ impl Run {
                     return Ok(());
                 }
                 let damaged = world.damaged_live_chunks(at, queue);
-                // The chunks of an incoming snapshot become live later, and need the next scrub.
+                // A chunk that a snapshot or a truncation makes live needs the next scrub.
+                scrubbed.retain(|key| damaged.contains(key));
                 if damaged.iter().any(|key| !scrubbed.contains(key)) {
                     scrubbed.extend(&damaged);
                     run.scene.world.scrub(at);
