@@ -205,7 +205,7 @@ pub(crate) async fn get(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminGet)
     let outcome = with_timeout(REQUEST_TIMEOUT, work).await;
     let leader = node.find_queue(&request.vhost, &request.queue).map(|it| node.leader_of(it.id));
     if !no_ack && !messages.is_empty() && matches!(leader, Ok(Leads::There(_))) {
-        // The result stands even if the queue is deleted or down by now.
+        // The result remains valid even if the queue is deleted or down by now.
         _ = with_timeout(SETTLE_WAIT_MAX, await_leader(node, clock, &request)).await;
     }
     // Auto-acknowledged messages have left the queue, so returning an error would lose them.
