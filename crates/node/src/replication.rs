@@ -26,7 +26,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::replication;
-use leveret_cluster::replication::{Backlog, PeerPace, ProducerState, ReplicaMessage};
+use leveret_cluster::replication::{Backlog, OpLog, PeerPace, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
 use leveret_frontend::memory::MemoryUse;
 use parking_lot::Mutex;
@@ -140,10 +140,9 @@ impl ReplicaManager {
                 && self.suspended.admits(&cell, from, &message, now)
                 && self.room.admits(&cell, &message, &mut turn)
             {
-                let is_paced = self.paces_catch_up(&message);
                 self.executor.with_driver(&cell, &mut turn, |driver, now, fx| {
                     let Some(replica) = driver.replica_for(&message, fx) else { return };
-                    if is_paced && replica.log().durable() < replica.log().end().index {
+                    if self.must_store_first(replica.log(), &message) {
                         // The entries stay with the leader, which sends them again.
                         return;
                     }
@@ -158,18 +157,15 @@ impl ReplicaManager {
         self.state.finish(&mut turn);
     }
 
-    /// Returns whether entries must wait until the earlier ones are fsynced. No credit bounds
-    /// them for a replica that is out of sync, whose disk may have stalled.
-    fn paces_catch_up(&self, message: &ReplicaMessage) -> bool {
+    /// Returns whether entries must wait until the earlier ones are fsynced. No credit bounds them
+    /// once the leader commits without this replica, whose disk may have stalled. The metadata
+    /// cannot tell that, because it may have stalled too.
+    fn must_store_first(&self, log: &OpLog, message: &ReplicaMessage) -> bool {
         let ReplicaMessage::Append(append) = message else { return false };
         let memory = self.state.memory();
-        memory.is_exhausted()
+        log.durable() < append.commit.min(log.end().index)
+            && memory.is_exhausted()
             && memory.exceeds_share(MemoryUse::Logs, 2)
-            && self
-                .peers
-                .metadata()
-                .queue(append.queue)
-                .is_some_and(|it| !it.is_in_sync(self.peers.me()))
     }
 
     /// Notifies the replicas of a new connection to `node`; frames on the old one may be lost.

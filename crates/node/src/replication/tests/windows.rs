@@ -358,6 +358,18 @@ fn follower_with_a_stalled_disk_stops_taking_entries_and_catches_up_later() {
 }
 
 #[test]
+fn follower_with_a_stalled_disk_stops_taking_entries_before_it_learns_that_it_is_out_of_sync() {
+    let (mut world, [queue, ..]) = cluster();
+    world.slow_disk(2, 20_000);
+    world.set_raft_partitioned(2, true);
+    let mut clients = Vec::from_iter((0..3).flat_map(|_| publishers(&world, 0, queue)));
+    n_confirmed(&mut world, &mut clients);
+    assert_eq!(n_confirmed(&mut world, &mut clients), 24);
+    let used = world.node(2).unwrap().memory().used();
+    assert!(used <= BUDGET_BYTES + 4 * SHARE_BYTES, "{used}");
+}
+
+#[test]
 fn follower_with_a_stalled_disk_stops_taking_small_entries_too() {
     let (mut world, [queue, ..]) = cluster();
     world.slow_disk(2, 10_000);
