@@ -449,17 +449,19 @@ impl Ledger {
         }
     }
 
-    /// `may_be_link` is true for a consumer of AMQP 0-9-1. A link's returns count for no limit.
+    /// Records the settlement of the delivery at the time `since`. `may_be_link` is true for a
+    /// consumer of AMQP 0-9-1. A link's returns count for no limit.
     pub(super) fn settled(
         &mut self,
         (queue, number): (usize, usize),
+        since: u64,
         how: Settled,
         may_be_link: bool,
     ) {
         let counts = !(may_be_link && self.plan.clients.are_links);
         let fate = &mut self.messages[number].fates[queue];
-        fate.acked = if how == Settled::Ack { fate.hold } else { None };
-        fate.hold = None;
+        // The ack of a delivery that has timed out says nothing about a later one.
+        fate.acked = fate.hold.take().filter(|hold| how == Settled::Ack && hold.since == since);
         // A staged ack was then that of an earlier delivery, which had timed out.
         fate.staged = None;
         match how {

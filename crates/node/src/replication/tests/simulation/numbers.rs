@@ -76,7 +76,7 @@ fn receive(run: &mut Run, queue: usize, message: &FoundMessage, how: Settled) {
     }
     run.scene.ledger.delivered(place, hold, true);
     run.scene.ledger.annotated(place, how, false);
-    run.scene.ledger.settled(place, how, false);
+    run.scene.ledger.settled(place, hold.since, how, false);
     let how = match how {
         Settled::Ack => DeferredSettlement::Complete,
         Settled::Reject => DeferredSettlement::DeadLetter(None),

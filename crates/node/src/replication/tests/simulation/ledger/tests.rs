@@ -37,7 +37,7 @@ fn store(ledger: &mut Ledger) -> usize {
 fn consume(ledger: &mut Ledger, number: usize, how: Settled) {
     ledger.read_requested(SOURCE);
     ledger.delivered((SOURCE, number), Hold { since: ledger.now, consumer: None }, false);
-    ledger.settled((SOURCE, number), how, false);
+    ledger.settled((SOURCE, number), ledger.now, how, false);
     ledger.now += 1_000;
 }
 

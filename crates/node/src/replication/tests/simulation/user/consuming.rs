@@ -53,6 +53,8 @@ enum Phase {
 struct Held {
     queue: usize,
     number: usize,
+    /// When it arrived.
+    since: u64,
     /// The member of a stream's group that has received it.
     member: Option<Member>,
     /// Whether a consumer of AMQP 0-9-1 has.
@@ -139,7 +141,7 @@ impl Consuming {
     }
 
     fn settle_at(&mut self, line: &mut Line, index: usize, how: Settled, scene: &mut Scene) {
-        let Held { queue, number, member, may_be_link, delivery } = self.held.remove(index);
+        let Held { queue, number, since, member, may_be_link, delivery } = self.held.remove(index);
         let plan = &scene.plan.queues[queue];
         let has_no_dead_letters =
             queue == DEAD || matches!(plan.kind, Kind::Stream | Kind::Exclusive);
@@ -180,7 +182,7 @@ impl Consuming {
             // `released` counts for no limit.
             scene.ledger.returned((queue, number), may_be_link);
         } else {
-            scene.ledger.settled((queue, number), how, may_be_link);
+            scene.ledger.settled((queue, number), since, how, may_be_link);
         }
     }
 
@@ -303,11 +305,12 @@ impl Consuming {
         {
             scene.check_group_delivery(member, machine, number, &delivery);
         }
+        let since = scene.world.now;
         if consumer.no_ack {
-            scene.ledger.settled((queue, number), Settled::Ack, false);
+            scene.ledger.settled((queue, number), since, Settled::Ack, false);
         } else {
             let may_be_link = line.style.protocol == Protocol::Amqp091;
-            self.held.push(Held { queue, number, member, may_be_link, delivery });
+            self.held.push(Held { queue, number, since, member, may_be_link, delivery });
         }
         if is_unwanted {
             self.drop_deliveries(scene);
@@ -318,10 +321,18 @@ impl Consuming {
         let (queue, no_ack) = self.get.take().expect(UNASKED);
         let Some(delivery) = delivery else { return };
         let number = check_delivery(line, queue, None, &delivery, scene);
+        let since = scene.world.now;
         if no_ack {
-            scene.ledger.settled((queue, number), Settled::Ack, false);
+            scene.ledger.settled((queue, number), since, Settled::Ack, false);
         } else {
-            self.held.push(Held { queue, number, member: None, may_be_link: false, delivery });
+            self.held.push(Held {
+                queue,
+                number,
+                since,
+                member: None,
+                may_be_link: false,
+                delivery,
+            });
         }
     }
 
