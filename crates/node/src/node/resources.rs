@@ -93,7 +93,8 @@ impl<'a> Resources<'a> {
 
     /// Takes turns with the other members in moving huge messages. Call it after each memory check.
     pub fn review_huge_turns(self, now: Timestamp) {
-        self.state.huge_turns().review(self.state.memory(), self.state.peers(), now);
+        let state = self.state;
+        state.huge_turns().review(state.memory(), state.memory_credit(), state.peers(), now);
     }
 
     /// Returns the number of dead letters in queues which a restart does not restore, and of the

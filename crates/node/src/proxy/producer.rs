@@ -43,6 +43,8 @@ pub(crate) struct Producer {
     bytes: usize,
     /// How many of the retained blocks were sent to the current leader.
     n_sent: usize,
+    /// Whether they were rewound since the last [`Self::renew_huge`].
+    pub(super) is_rewound: bool,
     /// The first number that was never sent to any leader.
     first_never_sent: u64,
     /// Whether the connection has closed.
@@ -98,6 +100,7 @@ impl Producer {
             sent: VecDeque::new(),
             bytes: 0,
             n_sent: 0,
+            is_rewound: false,
             first_never_sent: 1,
             ended: false,
             n_dropped: 0,
@@ -207,7 +210,18 @@ impl Producer {
         })
     }
 
-    /// Records that this block has its credit, also for any resend.
+    /// Makes the blocks above `huge` bytes need credit again, and returns whether there are any.
+    pub(super) fn renew_huge(&mut self, huge: usize) -> bool {
+        self.is_rewound = false;
+        let mut has_huge = false;
+        for block in self.sent.iter_mut().filter(|block| block.bytes > huge) {
+            block.credit_bytes = block.bytes + PUBLISH_OVERHEAD_BYTES;
+            has_huge = true;
+        }
+        has_huge
+    }
+
+    /// Records that this block has its credit, also for a resend unless it is huge.
     pub(super) fn note_credit(&mut self) {
         self.sent[self.n_sent].credit_bytes = 0;
     }
@@ -258,6 +272,7 @@ impl Producer {
             self.abandon_sequenced();
         }
         self.n_sent = 0;
+        self.is_rewound = !self.sent.is_empty();
     }
 
     /// Applies the leader's outcome for `n` publishes, and appends their publisher confirms to

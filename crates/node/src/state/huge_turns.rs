@@ -7,6 +7,8 @@
 //!
 //! A node that has such a message in memory may pass it on, as a dead letter or a delivery. It
 //! announces [`HOLDING`] meanwhile, so that no turn begins.
+//!
+//! During an outage each node can collect such a message, so a resend needs another turn.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +19,7 @@ use leveret_frontend::memory::MemoryBudget;
 use parking_lot::Mutex;
 
 use super::Peers;
+use super::memory_credit::MemoryCredit;
 
 /// How long a node waits for numbers that have crossed its own, in milliseconds.
 const CROSSING_MS: u64 = 50;
@@ -67,11 +70,19 @@ impl HugeTurns {
     }
 
     /// Claims, begins or ends this node's turn.
-    pub(crate) fn review(&self, memory: &MemoryBudget, peers: &Peers, now: Timestamp) {
+    pub(crate) fn review(
+        &self,
+        memory: &MemoryBudget,
+        credit: &MemoryCredit,
+        peers: &Peers,
+        now: Timestamp,
+    ) {
         let Some(me) = peers.membership() else { return };
         let mut claims = self.0.lock();
         let before = claims.own_number();
-        claims.advance(me.node, memory, now);
+        if claims.advance(me.node, memory, credit.lacks_turn(), now) {
+            credit.set_lacks_turn(false);
+        }
         let number = claims.own_number();
         if number != before {
             for peer in peers.send_queues().connected() {
@@ -94,13 +105,22 @@ impl Claims {
         if self.is_holding { Some(HOLDING) } else { self.own.map(|claim| claim.number) }
     }
 
-    fn advance(&mut self, me: NodeId, memory: &MemoryBudget, now: Timestamp) {
+    /// Returns whether a turn begins. A resend has it before any message that is yet to be read.
+    fn advance(
+        &mut self,
+        me: NodeId,
+        memory: &MemoryBudget,
+        resends: bool,
+        now: Timestamp,
+    ) -> bool {
         self.huge_since = memory.has_huge().then(|| self.huge_since.unwrap_or(now));
-        self.is_holding = self.huge_since.is_some_and(|since| now.since(since) < TURN_MS_MAX);
-        let wants_turn = memory.wants_turn();
+        // Nodes that hold what they must resend would wait for each other.
+        self.is_holding =
+            !resends && self.huge_since.is_some_and(|since| now.since(since) < TURN_MS_MAX);
+        let wants_turn = resends || memory.wants_turn();
         self.own.take_if(|_| !wants_turn);
         if self.is_holding || !wants_turn {
-            return;
+            return false;
         }
         let own = self.own.get_or_insert_with(|| {
             self.highest = self.highest.saturating_add(1);
@@ -108,12 +128,16 @@ impl Claims {
         });
         let is_first =
             self.of_peers.iter().all(|(peer, number)| (own.number, me) < (*number, *peer));
-        if is_first && now.since(own.since) >= CROSSING_MS {
-            memory.give_turn();
-            self.own = None;
-            self.huge_since = Some(now);
-            self.is_holding = true;
+        if !is_first || now.since(own.since) < CROSSING_MS {
+            return false;
         }
+        if !resends {
+            memory.give_turn();
+        }
+        self.own = None;
+        self.huge_since = Some(now);
+        self.is_holding = true;
+        true
     }
 }
 
@@ -142,16 +166,16 @@ mod tests {
     fn lowest_number_goes_first_and_its_next_message_goes_last() {
         let (memory, [mut first, mut second]) = waiting_uploads();
         let mut claims = Claims::default();
-        claims.advance(NodeId(2), &memory, Timestamp(0));
+        claims.advance(NodeId(2), &memory, false, Timestamp(0));
         claims.note(NodeId(1), Some(1));
         claims.note(NodeId(3), Some(1));
-        claims.advance(NodeId(2), &memory, Timestamp(100));
+        claims.advance(NodeId(2), &memory, false, Timestamp(100));
         assert!(!is_granted(&mut first));
         claims.note(NodeId(1), Some(2));
-        claims.advance(NodeId(2), &memory, Timestamp(200));
+        claims.advance(NodeId(2), &memory, false, Timestamp(200));
         assert!(is_granted(&mut first) && !is_granted(&mut second));
         drop(first);
-        claims.advance(NodeId(2), &memory, Timestamp(300));
+        claims.advance(NodeId(2), &memory, false, Timestamp(300));
         assert_eq!(claims.own_number(), Some(3));
     }
 
@@ -159,13 +183,13 @@ mod tests {
     fn message_from_a_peer_delays_every_turn_until_it_leaves_the_memory() {
         let (memory, [mut first, _second]) = waiting_uploads();
         let mut claims = Claims::default();
-        claims.advance(NodeId(1), &memory, Timestamp(0));
+        claims.advance(NodeId(1), &memory, false, Timestamp(0));
         let body = memory.track(vec![0; 1 << 20].into());
-        claims.advance(NodeId(1), &memory, Timestamp(100));
+        claims.advance(NodeId(1), &memory, false, Timestamp(100));
         assert_eq!(claims.own_number(), Some(HOLDING));
         drop(body);
         assert!(!is_granted(&mut first));
-        claims.advance(NodeId(1), &memory, Timestamp(200));
+        claims.advance(NodeId(1), &memory, false, Timestamp(200));
         assert!(is_granted(&mut first));
     }
 
@@ -174,7 +198,7 @@ mod tests {
         let (memory, [mut first, mut second]) = waiting_uploads();
         let mut claims = Claims::default();
         let granted_at = (0..2 * TURN_MS_MAX).find(|ms| {
-            claims.advance(NodeId(1), &memory, Timestamp(*ms));
+            claims.advance(NodeId(1), &memory, false, Timestamp(*ms));
             is_granted(&mut first) && is_granted(&mut second)
         });
         assert_eq!(granted_at, Some(TURN_MS_MAX + 2 * CROSSING_MS));

@@ -96,12 +96,25 @@ impl MemoryCredit {
     /// is out of sync does not hold up confirms, and so must not hold up publishes.
     fn receivers(&self, queue: QueueId, leader: NodeId, bytes: usize) -> (Receivers, usize) {
         let metadata = self.peers.metadata();
-        let share = self.memory.limits().total / MEMBERS_SHARE / metadata.nodes().count().max(1);
+        let limits = self.memory.limits();
+        let share = limits.total / MEMBERS_SHARE / metadata.nodes().count().max(1);
         let in_sync = metadata.queue(queue).into_iter().flat_map(|record| record.in_sync());
         // Release 0.4.0 expects requests only as a leader, and may not answer while it is full.
         let asks_followers = self.peers.is_cluster_at(FeatureLevel::V4);
         let asked = in_sync.filter(|node| asks_followers || *node == self.peers.me());
-        (Receivers::new(asked.chain([leader]), bytes, share), share)
+        let receivers = Receivers::new(asked.chain([leader]), bytes, share);
+        (Receivers { is_huge: bytes > limits.huge, ..receivers }, share)
+    }
+
+    /// Returns whether huge blocks get no credit until this node's next
+    /// [turn](super::huge_turns).
+    pub(crate) fn lacks_turn(&self) -> bool {
+        self.line.lock().lacks_turn
+    }
+
+    pub(crate) fn set_lacks_turn(&self, lacks_turn: bool) {
+        self.line.lock().lacks_turn = lacks_turn;
+        self.wake();
     }
 
     /// Lets all publishes go without credit from now on.

@@ -223,6 +223,9 @@ impl PublishForwarder {
         has_turn: bool,
         now: Timestamp,
     ) -> bool {
+        if producer.is_rewound && producer.renew_huge(self.state.memory().limits().huge) {
+            self.state.memory_credit().set_lacks_turn(true);
+        }
         let Some(block) = producer.next_needing_credit() else { return true };
         let block = UnsentBlock { is_urgent: block.is_urgent || has_turn, ..block };
         let leader = match leader {

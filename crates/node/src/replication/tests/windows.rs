@@ -521,6 +521,42 @@ fn turn_for_a_huge_message_outlasts_a_reconnect() {
 }
 
 #[test]
+fn huge_messages_that_have_waited_out_a_partition_reach_their_leader_one_at_a_time() {
+    const HUGE_BYTES: usize = 2 * SHARE_BYTES;
+    let mut world = World::new(5, 1);
+    let queue = world.declare(0, "q");
+    let pairs = Vec::from_iter((0..5).flat_map(|a| (0..a).map(move |b| (a, b))));
+    pairs.iter().for_each(|(a, b)| world.cut(*a, *b));
+    let mut clients = Vec::new();
+    for at in 0..5 {
+        let node = world.node(at).unwrap();
+        node.set_memory_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+        if at > 0 {
+            let mut client = Amqp::connect(node, world.time()).confirming();
+            client.publish_body(("", "q"), &[], None, &vec![0; HUGE_BYTES]).flush(world.time());
+            clients.push(client);
+        }
+        node.memory().set_limits(MemoryLimits { huge: SHARE_BYTES, ..node.memory().limits() });
+    }
+    world.run_for(500);
+    pairs.iter().for_each(|(a, b)| world.heal_between(*a, *b));
+
+    for _ in 0..50 {
+        let before = length(&world, queue);
+        for node in (0..5).map(|at| world.node(at).unwrap()) {
+            node.limit_memory(SHARE_BYTES);
+            node.resources().review_huge_turns(world.time());
+        }
+        world.pump();
+        world.run_for(100);
+        assert!(length(&world, queue) <= before + 1);
+    }
+    for client in &mut clients {
+        assert_eq!(client.confirms(world.time()), [Some(true)]);
+    }
+}
+
+#[test]
 fn stored_blocks_are_evicted_while_a_checkpoint_waits_for_a_follower() {
     let (mut world, queue) = mirrored(1);
     world.body_bytes = 300_000;

@@ -28,9 +28,13 @@ pub(super) enum SizeClass {
 
 pub(super) type AccountKey = (NodeId, SizeClass);
 
-/// The accounts in which a block counts, in order.
+/// Where a block takes memory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Receivers(pub(super) SmallVec<[AccountKey; 4]>);
+pub(super) struct Receivers {
+    /// The accounts in which it counts, in order.
+    pub(super) keys: SmallVec<[AccountKey; 4]>,
+    pub(super) is_huge: bool,
+}
 
 impl Receivers {
     pub(super) fn new(nodes: impl Iterator<Item = NodeId>, bytes: usize, share: usize) -> Self {
@@ -38,7 +42,7 @@ impl Receivers {
         let mut keys = SmallVec::from_iter(nodes.map(|node| (node, class)));
         keys.sort_unstable();
         keys.dedup();
-        Self(keys)
+        Self { keys, is_huge: false }
     }
 }
 

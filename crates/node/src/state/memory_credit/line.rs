@@ -46,6 +46,8 @@ pub(super) struct CreditLine {
     retries: Vec<ProducerKey>,
     retry_at: Timestamp,
     pub(super) is_unlimited: bool,
+    /// Whether huge blocks must wait, although they have credit.
+    pub(super) lacks_turn: bool,
 }
 
 impl CreditLine {
@@ -64,7 +66,7 @@ impl CreditLine {
     ) -> bool {
         self.share = share;
         if block.is_urgent || !self.has_waiters() && self.has_credit(&receivers) {
-            for key in receivers.0 {
+            for key in receivers.keys {
                 self.accounts.entry(key).or_default().add(block, now);
             }
             return true;
@@ -90,17 +92,19 @@ impl CreditLine {
     }
 
     /// Returns the first waiter that has credit. It may not take the credit that an earlier one is
-    /// collecting, unless that waits for a stalled member.
+    /// collecting, unless that waits for a stalled member or a turn.
     fn first_with_credit(&self, now: Timestamp) -> Option<(u64, ProducerKey)> {
         let mut groups = Vec::from_iter(&self.groups);
         groups.sort_by_key(|(_, group)| group.by_place.first());
         let mut reserved: Vec<AccountKey> = Vec::new();
         for (receivers, group) in groups {
-            if self.has_credit(receivers) && !receivers.0.iter().any(|key| reserved.contains(key)) {
+            if self.has_credit(receivers)
+                && !receivers.keys.iter().any(|key| reserved.contains(key))
+            {
                 return group.by_place.first().copied();
             }
-            if !self.is_stalled(receivers, now) {
-                reserved.extend(&receivers.0);
+            if !self.is_stalled(receivers, now) && !self.awaits_turn(receivers) {
+                reserved.extend(&receivers.keys);
             }
         }
         None
@@ -149,7 +153,12 @@ impl CreditLine {
     }
 
     fn has_credit(&self, receivers: &Receivers) -> bool {
-        self.is_unlimited || self.full_accounts(receivers).next().is_none()
+        self.is_unlimited
+            || !self.awaits_turn(receivers) && self.full_accounts(receivers).next().is_none()
+    }
+
+    fn awaits_turn(&self, receivers: &Receivers) -> bool {
+        receivers.is_huge && self.lacks_turn
     }
 
     fn is_stalled(&self, receivers: &Receivers, now: Timestamp) -> bool {
@@ -157,7 +166,7 @@ impl CreditLine {
     }
 
     fn full_accounts(&self, receivers: &Receivers) -> impl Iterator<Item = &Account> {
-        let accounts = receivers.0.iter().filter_map(|key| self.accounts.get(key));
+        let accounts = receivers.keys.iter().filter_map(|key| self.accounts.get(key));
         accounts.filter(|account| account.is_full(self.share))
     }
 }
