@@ -55,11 +55,7 @@ impl Run {
         (0..self.users.len()).for_each(|seat| self.disconnect(seat));
         self.serve_all();
         self.check_sequences();
-        self.wait_until(RECOVERY_MS, |run| {
-            // Polls in step with the heartbeats would always find a disk survey under way.
-            run.pass(10);
-            rest::check(&run.scene, &run.fleet.workers())
-        });
+        self.wait_until(RECOVERY_MS, |run| rest::check(&run.scene, &run.fleet.workers()));
         if self.scene.world.random.random_ratio(1, 4) {
             self.check_acks_are_durable();
         }
@@ -79,7 +75,8 @@ impl Run {
         while let Err(violation) = check(self) {
             let now = self.scene.world.now;
             assert!(now < until, "{violation}");
-            self.pass(((now - start) / 4).clamp(25, 500));
+            // Polls in step with the heartbeats would always find a disk survey under way.
+            self.pass(((now - start) / 4).clamp(25, 490));
         }
     }
 
