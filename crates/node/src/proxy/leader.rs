@@ -39,9 +39,7 @@ use crate::executor::QueueExecutor;
 use crate::proposals::{PeerAcks, delete_counts, may_delete};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{
-    NodeState, Peers, QueueCell, Removal, Turn, declare_counts, node_of_id, queue_of,
-};
+use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, node_of_id, queue_of};
 
 /// The delay from which a purge is checked with its node again, in milliseconds. A wrong clock only
 /// costs that round trip.
@@ -160,9 +158,10 @@ impl LeaderProxy {
             self.waiting.add(queue, from);
             return self.waiting.notify(queue);
         }
-        let is_behind =
-            |cell: Arc<QueueCell>| epoch > self.peers.epoch_of(queue) || cell.leads_before(epoch);
-        let is_ahead = || self.state.queues().get(queue).is_some_and(is_behind);
+        let is_ahead = || {
+            let cell = self.state.queues().get(queue);
+            cell.is_some_and(|cell| epoch > self.peers.epoch_of(queue) || cell.leads_before(epoch))
+        };
         if expects_response(&message) && is_ahead() {
             // The request describes what the origin holds after leaders that this node does not
             // know of yet. The origin is notified when this node reaches that epoch.

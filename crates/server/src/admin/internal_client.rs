@@ -203,8 +203,11 @@ pub(crate) async fn get(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminGet)
         Ok(())
     };
     let outcome = with_timeout(REQUEST_TIMEOUT, work).await;
-    let leader = node.find_queue(&request.vhost, &request.queue).map(|it| node.leader_of(it.id));
-    if !no_ack && !messages.is_empty() && matches!(leader, Ok(Leads::There(_))) {
+    if !no_ack
+        && !messages.is_empty()
+        && let Ok(queue) = node.find_queue(&request.vhost, &request.queue)
+        && let Leads::There(_) = node.leader_of(queue.id)
+    {
         // The result remains valid even if the queue is deleted or down by now.
         _ = with_timeout(SETTLE_WAIT_MAX, await_leader(node, clock, &request)).await;
     }
