@@ -221,9 +221,9 @@ async fn send_volatile_messages(node: &Node) {
         tracing::warn!(count, "dropping recent messages that have not reached new bindings");
     }
     let n_unsent = || node.resources().n_unsent_publishes();
-    if wait_while_falling(n_unsent).await > 0 {
-        node.resources().send_without_credit();
-    }
+    wait_while_falling(n_unsent).await;
+    // Dead letters can lack credit too.
+    node.resources().send_without_credit();
     let count = wait_while_falling(n_unsent).await;
     if count > 0 {
         tracing::warn!(count, "dropping unconfirmed publishes that have not reached their queues");
