@@ -43,8 +43,8 @@ pub(crate) struct Producer {
     bytes: usize,
     /// How many of the retained blocks were sent to the current leader.
     n_sent: usize,
-    /// Whether they were rewound since the last [`Self::renew_huge`].
-    pub(super) is_rewound: bool,
+    /// Whether an outage has held up any block since the last [`Self::renew_huge`].
+    pub(super) was_held_up: bool,
     /// The first number that was never sent to any leader.
     first_never_sent: u64,
     /// Whether the connection has closed.
@@ -67,6 +67,8 @@ struct PendingBlock {
     credit_bytes: usize,
     /// See [`UnsentBlock::is_urgent`].
     is_urgent: bool,
+    /// Prolongs the turn for its resend, which its body no longer does after a later turn.
+    huge_turn: Option<Arc<()>>,
 }
 
 impl PendingBlock {
@@ -100,7 +102,7 @@ impl Producer {
             sent: VecDeque::new(),
             bytes: 0,
             n_sent: 0,
-            is_rewound: false,
+            was_held_up: false,
             first_never_sent: 1,
             ended: false,
             n_dropped: 0,
@@ -142,6 +144,7 @@ impl Producer {
             _unconfirmed: unconfirmed_charge,
             credit_bytes: if needs_credit { bytes + PUBLISH_OVERHEAD_BYTES } else { 0 },
             is_urgent: false,
+            huge_turn: None,
         });
     }
 
@@ -210,13 +213,19 @@ impl Producer {
         })
     }
 
-    /// Makes the blocks above `huge` bytes need credit again, and returns whether there are any.
-    pub(super) fn renew_huge(&mut self, huge: usize) -> bool {
-        self.is_rewound = false;
+    /// Makes the unsent huge blocks need credit again, and returns whether there are any. Those of
+    /// a closed connection do not, because its successor would overtake them.
+    pub(super) fn renew_huge(&mut self, memory: &MemoryBudget) -> bool {
+        if !std::mem::take(&mut self.was_held_up) || self.ended {
+            return false;
+        }
         let mut has_huge = false;
-        for block in self.sent.iter_mut().filter(|block| block.bytes > huge) {
-            block.credit_bytes = block.bytes + PUBLISH_OVERHEAD_BYTES;
-            has_huge = true;
+        for block in self.sent.range_mut(self.n_sent..) {
+            block.huge_turn = memory.hold_turn(block.bytes);
+            if block.huge_turn.is_some() {
+                block.credit_bytes = block.bytes + PUBLISH_OVERHEAD_BYTES;
+                has_huge = true;
+            }
         }
         has_huge
     }
@@ -272,7 +281,7 @@ impl Producer {
             self.abandon_sequenced();
         }
         self.n_sent = 0;
-        self.is_rewound = !self.sent.is_empty();
+        self.was_held_up = !self.sent.is_empty();
     }
 
     /// Applies the leader's outcome for `n` publishes, and appends their publisher confirms to

@@ -337,6 +337,15 @@ impl ProxyState {
         }
     }
 
+    /// Records that an outage holds up the unsent publishes.
+    pub(super) fn note_held_up(&mut self) {
+        for connection in &self.waiting {
+            if let Some(producer) = self.producers.get_mut(connection) {
+                producer.was_held_up = true;
+            }
+        }
+    }
+
     /// Marks a connection's unconfirmed publishes for resending.
     pub(super) fn rewind(&mut self, connection: ConnectionId) {
         let Some(producer) = self.producers.get_mut(&connection) else { return };

@@ -80,8 +80,8 @@ impl HugeTurns {
         let Some(me) = peers.membership() else { return };
         let mut claims = self.0.lock();
         let before = claims.own_number();
-        if claims.advance(me.node, memory, credit.lacks_turn(), now) {
-            credit.set_lacks_turn(false);
+        if claims.advance(me.node, memory, credit.awaits_huge_turn(), now) {
+            credit.set_awaits_huge_turn(false);
         }
         let number = claims.own_number();
         if number != before {

@@ -108,12 +108,12 @@ impl MemoryCredit {
 
     /// Returns whether huge blocks get no credit until this node's next
     /// [turn](super::huge_turns).
-    pub(crate) fn lacks_turn(&self) -> bool {
-        self.line.lock().lacks_turn
+    pub(crate) fn awaits_huge_turn(&self) -> bool {
+        self.line.lock().awaits_huge_turn
     }
 
-    pub(crate) fn set_lacks_turn(&self, lacks_turn: bool) {
-        self.line.lock().lacks_turn = lacks_turn;
+    pub(crate) fn set_awaits_huge_turn(&self, awaits_huge_turn: bool) {
+        self.line.lock().awaits_huge_turn = awaits_huge_turn;
         self.wake();
     }
 

@@ -183,6 +183,7 @@ impl PublishForwarder {
         let Some(connection) = state.waiting.front().copied() else { return NextSend::Done };
         if !self.peers.has_majority(proxy.id) {
             // Publishes wait here, where a timeout can still drop them, not in the leader's log.
+            state.note_held_up();
             return NextSend::Done;
         }
         let Some(publisher) = state.producers.get_mut(&connection) else {
@@ -220,11 +221,15 @@ impl PublishForwarder {
         key: ProducerKey,
         leader: Leads,
         producer: &mut Producer,
-        has_turn: bool,
+        mut has_turn: bool,
         now: Timestamp,
     ) -> bool {
-        if producer.is_rewound && producer.renew_huge(self.state.memory().limits().huge) {
-            self.state.memory_credit().set_lacks_turn(true);
+        let credit = self.state.memory_credit();
+        if producer.renew_huge(self.state.memory()) {
+            credit.set_awaits_huge_turn(true);
+            // Its place in line was that of another block.
+            credit.forget(key);
+            has_turn = false;
         }
         let Some(block) = producer.next_needing_credit() else { return true };
         let block = UnsentBlock { is_urgent: block.is_urgent || has_turn, ..block };
@@ -232,7 +237,7 @@ impl PublishForwarder {
             Leads::There(node) => node,
             Leads::Here | Leads::Nobody => self.peers.me(),
         };
-        let has_credit = self.state.memory_credit().take(key, leader, block, now);
+        let has_credit = credit.take(key, leader, block, now);
         if has_credit {
             producer.note_credit();
         }

@@ -557,6 +557,44 @@ fn huge_messages_that_have_waited_out_a_partition_reach_their_leader_one_at_a_ti
 }
 
 #[test]
+fn huge_message_of_a_closed_connection_is_resent_before_its_successor_purges() {
+    let (mut world, [queue, ..]) = cluster();
+    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+    client.publish_body(("", "q1"), &[], None, &vec![0; 2 * SHARE_BYTES]).flush(world.time());
+    client.disconnect(world.time());
+    limit_huge_messages(&world);
+    world.flap(1, 0);
+    world.run_for(100);
+
+    let mut successor = Client::new(world.node(1).unwrap(), world.time());
+    successor.call(Call::Purge { queue });
+    n_confirmed(&mut world, std::slice::from_mut(&mut successor));
+    assert!(matches!(successor.answer(), Answer::Purged(Ok(1))));
+}
+
+#[test]
+fn huge_message_that_has_waited_for_a_majority_takes_another_turn() {
+    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
+    let mut arguments = Table::default();
+    arguments.insert("x-queue-type", "quorum");
+    arguments.insert("x-quorum-initial-group-size", 2);
+    let queue = world.declare_as(0, "q", arguments);
+    world.crash(1, 0);
+    world.run_for(10_000);
+    let node = Arc::clone(world.node(0).unwrap());
+    let mut client = Amqp::connect(&node, world.time()).confirming();
+    client.publish_body(("", "q"), &[], None, &vec![0; 2 * SHARE_BYTES]).flush(world.time());
+    node.set_memory_limits(MemoryLimits { huge: SHARE_BYTES, ..MemoryLimits::NONE });
+
+    world.start(1);
+    world.run_until("the follower is in sync", |world| world.in_sync(queue).len() == 2);
+    world.run_for(1_000);
+    assert_eq!(length(&world, queue), 0);
+    review_turns(&mut world, &mut client);
+    assert_eq!(client.confirms(world.time()), [Some(true)]);
+}
+
+#[test]
 fn stored_blocks_are_evicted_while_a_checkpoint_waits_for_a_follower() {
     let (mut world, queue) = mirrored(1);
     world.body_bytes = 300_000;

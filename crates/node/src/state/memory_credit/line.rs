@@ -47,7 +47,7 @@ pub(super) struct CreditLine {
     retry_at: Timestamp,
     pub(super) is_unlimited: bool,
     /// Whether huge blocks must wait, although they have credit.
-    pub(super) lacks_turn: bool,
+    pub(super) awaits_huge_turn: bool,
 }
 
 impl CreditLine {
@@ -103,7 +103,7 @@ impl CreditLine {
             {
                 return group.by_place.first().copied();
             }
-            if !self.is_stalled(receivers, now) && !self.awaits_turn(receivers) {
+            if !self.is_stalled(receivers, now) && !self.is_paused(receivers) {
                 reserved.extend(&receivers.keys);
             }
         }
@@ -154,11 +154,11 @@ impl CreditLine {
 
     fn has_credit(&self, receivers: &Receivers) -> bool {
         self.is_unlimited
-            || !self.awaits_turn(receivers) && self.full_accounts(receivers).next().is_none()
+            || !self.is_paused(receivers) && self.full_accounts(receivers).next().is_none()
     }
 
-    fn awaits_turn(&self, receivers: &Receivers) -> bool {
-        receivers.is_huge && self.lacks_turn
+    fn is_paused(&self, receivers: &Receivers) -> bool {
+        receivers.is_huge && self.awaits_huge_turn
     }
 
     fn is_stalled(&self, receivers: &Receivers, now: Timestamp) -> bool {
