@@ -146,6 +146,8 @@ pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
         let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
         let (cells, deleted) = node.state().queues().all_and_deleted();
         ensure!(deleted.closing.is_empty(), "L2: a deleted queue keeps dead letters");
+        let n_unstored = node.memory().used_for(MemoryUse::Unstored);
+        ensure!(n_unstored == 0, "L2: machine {at} keeps publishes that can still arrive");
         for cell in cells {
             let Some(meta) = node.state().queue_meta(cell.id) else { continue };
             ensure!(scene.leader(cell.id).is_some(), "L1: {} has no leader", meta.name);
