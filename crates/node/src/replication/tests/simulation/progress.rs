@@ -54,6 +54,19 @@ fn pause_would_lose_messages(run: &Run) -> bool {
         })
 }
 
+/// Returns whether the bystanders' queue is down with the impaired machine. A black hole cuts one
+/// link after the other, and the first alone can pause the sound replica instead.
+fn is_queue_cut_off(run: &Run) -> bool {
+    let Scene { plan, world, routes, .. } = &run.scene;
+    let Some((impaired, queue)) = run.impaired.zip(routes.id(plan.bystander_queue())) else {
+        return false;
+    };
+    let in_sync = world.metadata().queue(queue).into_iter().flat_map(|it| it.in_sync());
+    plan.faults.mix.has(Fault::BlackHole)
+        && in_sync.eq([world.id(impaired)])
+        && !world.metadata().is_live(world.id(impaired))
+}
+
 fn declare_queue(run: &mut Run, machine: usize) {
     let queue = run.scene.plan.bystander_queue();
     let mut seat = None;
@@ -78,6 +91,9 @@ fn check_machine(run: &mut Run, machine: usize) {
     run.wait_until(SERVED_WITHIN_MS, |run| {
         let is_healthy = passes_health_check(machine, &run.scene);
         if is_impaired && !is_healthy || pause_would_lose_messages(run) {
+            return Ok(());
+        }
+        if is_healthy && is_queue_cut_off(run) {
             return Ok(());
         }
         if let Some(seat) = run.keep_connected(&mut seat, machine) {
