@@ -221,14 +221,15 @@ async fn send_volatile_messages(node: &Node) {
         tracing::warn!(count, "dropping recent messages that have not reached new bindings");
     }
     let n_unsent = || node.resources().n_unsent_publishes();
-    wait_while_falling(n_unsent).await;
-    // Dead letters can lack credit too.
-    node.resources().send_without_credit();
+    let n_letters = || node.resources().n_volatile_letters();
+    if wait_while_falling(|| n_unsent() + n_letters()).await > 0 {
+        node.resources().send_without_credit();
+    }
     let count = wait_while_falling(n_unsent).await;
     if count > 0 {
         tracing::warn!(count, "dropping unconfirmed publishes that have not reached their queues");
     }
-    let count = wait_while_falling(|| node.resources().n_volatile_letters()).await;
+    let count = wait_while_falling(n_letters).await;
     if count > 0 {
         tracing::warn!(
             count,
