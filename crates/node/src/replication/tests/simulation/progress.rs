@@ -93,7 +93,7 @@ fn check_machine(run: &mut Run, machine: usize) {
         if is_impaired && !is_healthy || pause_would_lose_messages(run) {
             return Ok(());
         }
-        if is_healthy && is_queue_cut_off(run) {
+        if is_healthy && !is_impaired && is_queue_cut_off(run) {
             return Ok(());
         }
         if let Some(seat) = run.keep_connected(&mut seat, machine) {
