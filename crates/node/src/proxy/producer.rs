@@ -67,7 +67,7 @@ struct PendingBlock {
     credit_bytes: usize,
     /// See [`UnsentBlock::is_urgent`].
     is_urgent: bool,
-    /// Prolongs the turn for its resend, which its body no longer does after a later turn.
+    /// Keeps [`MemoryBudget::has_huge`] true until its resend is confirmed.
     huge_turn: Option<Arc<()>>,
 }
 
@@ -228,6 +228,11 @@ impl Producer {
             }
         }
         has_huge
+    }
+
+    /// Returns whether [`Self::renew_huge`] has held back a block that is still unsent.
+    pub(super) fn has_renewed_huge(&self) -> bool {
+        self.sent.range(self.n_sent..).any(|block| block.huge_turn.is_some())
     }
 
     /// Records that this block has its credit, also for a resend unless it is huge.

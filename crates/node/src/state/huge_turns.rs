@@ -8,7 +8,8 @@
 //! A node that has such a message in memory may pass it on, as a dead letter or a delivery. It
 //! announces [`HOLDING`] meanwhile, so that no turn begins.
 //!
-//! During an outage each node can collect such a message, so a resend needs another turn.
+//! During an outage each node can collect such a message, so a resend needs another turn. A node
+//! that waits for one announces its number instead of [`HOLDING`].
 
 use std::collections::BTreeMap;
 
@@ -80,7 +81,8 @@ impl HugeTurns {
         let Some(me) = peers.membership() else { return };
         let mut claims = self.0.lock();
         let before = claims.own_number();
-        if claims.advance(me.node, memory, credit.awaits_huge_turn(), now) {
+        let resends = credit.awaits_huge_turn();
+        if claims.advance(me.node, memory, resends, now) && resends {
             credit.set_awaits_huge_turn(false);
         }
         let number = claims.own_number();

@@ -221,7 +221,7 @@ impl PublishForwarder {
         key: ProducerKey,
         leader: Leads,
         producer: &mut Producer,
-        mut has_turn: bool,
+        mut has_left_line: bool,
         now: Timestamp,
     ) -> bool {
         let credit = self.state.memory_credit();
@@ -229,10 +229,10 @@ impl PublishForwarder {
             credit.set_awaits_huge_turn(true);
             // Its place in line was that of another block.
             credit.forget(key);
-            has_turn = false;
+            has_left_line = false;
         }
         let Some(block) = producer.next_needing_credit() else { return true };
-        let block = UnsentBlock { is_urgent: block.is_urgent || has_turn, ..block };
+        let block = UnsentBlock { is_urgent: block.is_urgent || has_left_line, ..block };
         let leader = match leader {
             Leads::There(node) => node,
             Leads::Here | Leads::Nobody => self.peers.me(),
@@ -395,7 +395,7 @@ impl PublishForwarder {
             if is_stream {
                 self.send_at_once(queue, handle.id, &mut turn);
             }
-            let done = {
+            let (done, has_renewed_huge) = {
                 let mut state = proxy.state.lock();
                 if is_stream
                     && let Leads::There(leader) = self.peers.leader_of(queue)
@@ -409,12 +409,16 @@ impl PublishForwarder {
                 if is_stream {
                     publisher.abandon_sequenced();
                 }
+                let has_renewed_huge = publisher.has_renewed_huge();
                 let done = publisher.is_done().then_some(publisher.id);
                 if done.is_some() {
                     state.producers.remove(&handle.id);
                 }
-                done
+                (done, has_renewed_huge)
             };
+            if has_renewed_huge {
+                self.send_at_once(queue, handle.id, &mut turn);
+            }
             if let Some(producer) = done {
                 self.end_producer_at_leader(queue, producer, &mut turn);
             }

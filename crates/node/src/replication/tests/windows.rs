@@ -558,18 +558,24 @@ fn huge_messages_that_have_waited_out_a_partition_reach_their_leader_one_at_a_ti
 
 #[test]
 fn huge_message_of_a_closed_connection_is_resent_before_its_successor_purges() {
-    let (mut world, [queue, ..]) = cluster();
-    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
-    client.publish_body(("", "q1"), &[], None, &vec![0; 2 * SHARE_BYTES]).flush(world.time());
-    client.disconnect(world.time());
-    limit_huge_messages(&world);
-    world.flap(1, 0);
-    world.run_for(100);
+    for closes_first in [true, false] {
+        let (mut world, [queue, ..]) = cluster();
+        let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+        client.publish_body(("", "q1"), &[], None, &vec![0; 2 * SHARE_BYTES]).flush(world.time());
+        limit_huge_messages(&world);
+        if !closes_first {
+            world.flap(1, 0);
+            world.run_for(100);
+        }
+        client.disconnect(world.time());
+        world.flap(1, 0);
+        world.run_for(100);
 
-    let mut successor = Client::new(world.node(1).unwrap(), world.time());
-    successor.call(Call::Purge { queue });
-    n_confirmed(&mut world, std::slice::from_mut(&mut successor));
-    assert!(matches!(successor.answer(), Answer::Purged(Ok(1))));
+        let mut successor = Client::new(world.node(1).unwrap(), world.time());
+        successor.call(Call::Purge { queue });
+        n_confirmed(&mut world, std::slice::from_mut(&mut successor));
+        assert!(matches!(successor.answer(), Answer::Purged(Ok(1))), "{closes_first}");
+    }
 }
 
 #[test]
