@@ -37,6 +37,16 @@ fn cluster() -> (World, [QueueId; 3]) {
     (world, queues)
 }
 
+/// Returns two nodes and a witness, and a quorum queue that needs both nodes.
+fn quorum_of_two() -> (World, QueueId) {
+    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
+    let mut arguments = Table::default();
+    arguments.insert("x-queue-type", "quorum");
+    arguments.insert("x-quorum-initial-group-size", 2);
+    let queue = world.declare_as(0, "q", arguments);
+    (world, queue)
+}
+
 /// Returns clients that have each published a share.
 fn publishers(world: &World, at: usize, queue: QueueId) -> [Client; 8] {
     [(); 8].map(|()| {
@@ -317,11 +327,7 @@ fn follower_counts_a_body_in_its_log_and_its_queue_once() {
 
 #[test]
 fn log_of_an_unavailable_queue_does_not_keep_uploads_waiting() {
-    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
-    let mut arguments = Table::default();
-    arguments.insert("x-queue-type", "quorum");
-    arguments.insert("x-quorum-initial-group-size", 2);
-    let queue = world.declare_as(0, "q", arguments);
+    let (mut world, queue) = quorum_of_two();
     let mut client = Client::new(world.node(0).unwrap(), world.time());
     client.publish(queue, &[&"m".repeat(BUDGET_BYTES / 3)]);
     world.crash(1, 0);
@@ -580,11 +586,7 @@ fn huge_message_of_a_closed_connection_is_resent_before_its_successor_purges() {
 
 #[test]
 fn huge_message_that_has_waited_for_a_majority_takes_another_turn() {
-    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
-    let mut arguments = Table::default();
-    arguments.insert("x-queue-type", "quorum");
-    arguments.insert("x-quorum-initial-group-size", 2);
-    let queue = world.declare_as(0, "q", arguments);
+    let (mut world, queue) = quorum_of_two();
     world.crash(1, 0);
     world.run_for(10_000);
     let node = Arc::clone(world.node(0).unwrap());
