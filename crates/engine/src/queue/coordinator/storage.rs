@@ -24,8 +24,9 @@ impl Queue {
     /// log.
     pub fn set_log(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         self.log.set_mode(log, fx);
-        if let Work(work) = &mut self.delivery {
-            work.restart();
+        match &mut self.delivery {
+            Work(work) => work.restart(),
+            Stream(stream) => stream.mark_durable(&mut self.log, OpIndex(u64::MAX), now, fx),
         }
         self.delivery.serve(&mut self.log, now, fx);
     }
@@ -65,8 +66,9 @@ impl Queue {
         if self.log.delivers_when_durable() {
             self.mark_visible(upto, now, fx);
         }
-        if let Work(work) = &mut self.delivery {
-            work.mark_durable(&mut self.log, upto, now, fx);
+        match &mut self.delivery {
+            Work(work) => work.mark_durable(&mut self.log, upto, now, fx),
+            Stream(stream) => stream.mark_durable(&mut self.log, upto, now, fx),
         }
     }
 

@@ -27,13 +27,15 @@ use crate::queue::log::append::Attempt;
 use crate::queue::log::{Log, Observer};
 use crate::queue::ranges::push_seq_ranges;
 use crate::queue::storage::messages::transition::Transition;
-use crate::queue::storage::ops::{DiskFootprint, DropReason, QueueOp};
+use crate::queue::storage::ops::{DiskFootprint, DropReason, OpIndex, QueueOp};
 use crate::queue::storage::paging::Needs;
+use crate::queue::tracking::Reference;
 use crate::record::sections::SectionKind;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use groups::ConsumerGroups;
 use leveret_model::behaviour::Behaviour;
+use std::collections::BTreeMap;
 
 /// The consumers of a stream, and their groups.
 #[derive(Debug, Default)]
@@ -41,6 +43,8 @@ pub(in crate::queue) struct StreamDelivery {
     /// `None` while the stream has no consumers.
     pub(super) consumers: Option<Box<Consumers>>,
     groups: ConsumerGroups,
+    /// The groups whose start is not durable yet, each with the op that stores it.
+    unstored_starts: BTreeMap<Reference, OpIndex>,
     /// Applies the settings of a work queue, which the released API lets an embedder give to a
     /// stream. No argument or policy sets them.
     pub(super) work: Option<Box<WorkDelivery>>,

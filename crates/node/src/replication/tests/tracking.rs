@@ -345,6 +345,19 @@ fn requeue_that_a_killed_leader_never_saw_is_read_again() {
 }
 
 #[test]
+fn new_group_reads_only_once_a_takeover_would_know_it() {
+    for n in [1, 3] {
+        let (mut world, queue) = with_messages(n);
+        (0..n).for_each(|machine| world.slow_disk(machine, 400));
+        let mut member = Member::new(&world, 0, queue, "g", Progress::Acks);
+        run(&mut world, 200, &mut [&mut member]);
+        assert!(member.held.is_empty());
+        run(&mut world, 2_000, &mut [&mut member]);
+        assert_eq!(member.held, [0, 1, 2, 3]);
+    }
+}
+
+#[test]
 fn member_of_a_paused_node_is_replaced_soon_after_its_fencing() {
     for (kind, paused) in KINDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
         let (mut world, queue) = with_messages(3);

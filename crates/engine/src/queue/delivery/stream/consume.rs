@@ -48,13 +48,6 @@ impl StreamDelivery {
         if let Some(membership) = membership {
             if membership.mode != Mode::Client {
                 adopted.extend_from_slice(resumed.held);
-                let references = &log.tables.expect_stream().references;
-                if membership.standing != Standing::Waiting
-                    && references.offset(&membership.group).is_none()
-                {
-                    // The group's first offset is lost with its leader, so no takeover marks these.
-                    self.groups.mark_repeats(&membership.group, 0..log.offsets().1);
-                }
             }
             reader.is_held = true;
             self.groups.join(&spec, membership, reader.next(), &adopted, now);

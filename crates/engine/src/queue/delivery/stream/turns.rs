@@ -11,6 +11,7 @@ use crate::queue::features::stream::references::{Action, StoredOffset};
 use crate::queue::features::stream::{LEVEL, StreamOffset};
 use crate::queue::log::Log;
 use crate::queue::membership::{GroupIncident, MemberNotice, Standing};
+use crate::queue::storage::ops::OpIndex;
 use crate::queue::tracking::{Reference, Start};
 use crate::time::Timestamp;
 
@@ -39,6 +40,21 @@ impl StreamDelivery {
     /// Forgets the progress of the groups, because another leader can reset their offsets.
     pub(in crate::queue) fn step_down(&mut self) {
         self.groups.forget_progress();
+        self.unstored_starts.clear();
+    }
+
+    /// Lets the groups read whose start is stored by an op up to `upto`.
+    pub(in crate::queue) fn mark_durable(
+        &mut self,
+        log: &mut Log,
+        upto: OpIndex,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        for (group, _) in Vec::from_iter(self.unstored_starts.extract_if(.., |_, op| *op <= upto)) {
+            self.review_group(log, &group, now, fx);
+            self.review_groups(log, now, fx);
+        }
     }
 
     pub(in crate::queue) fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
@@ -146,7 +162,7 @@ impl StreamDelivery {
             && is_leader
             && Some(next) > stored
         {
-            self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
+            self.store_position(log, group, next, fx);
         }
         let next =
             log.tables.expect_stream().references.offset(group).map_or(0, StoredOffset::next);
@@ -155,13 +171,27 @@ impl StreamDelivery {
             self.start_at_stored_offset(log, group, member, first, now, fx);
         }
         self.pass_on_failures(log, group, now, fx);
-        for (id, may_read) in Vec::from_iter(self.groups.readers(group)) {
+        let is_start_stored = !self.unstored_starts.contains_key(group);
+        for (id, has_turn) in Vec::from_iter(self.groups.readers(group)) {
+            let may_read = has_turn && is_start_stored;
             if let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) {
                 consumer.reader.is_held = !may_read;
             }
             if may_read {
                 self.wake(log, id, fx);
             }
+        }
+    }
+
+    /// Stores the offset at which a group continues. A takeover marks repeats from the stored offset
+    /// on, so a group that has none, or a later one, reads only once this one is durable.
+    fn store_position(&mut self, log: &mut Log, group: &Reference, next: u64, fx: &mut Effects) {
+        let stored = log.tables.expect_stream().references.offset(group);
+        self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
+        if stored.is_none_or(|stored| next < stored.next())
+            && let Some(op) = log.ops.last()
+        {
+            self.unstored_starts.insert(group.clone(), op);
         }
     }
 
@@ -201,12 +231,12 @@ impl StreamDelivery {
             (_, Start::Time(time)) => StreamOffset::Since(time),
             _ => unreachable!("only a time can need a block"),
         };
-        let offset = StoredOffset::before(self.start_member(log, member, from, now));
+        let next = self.start_member(log, member, from, now);
         if let Some(stored) = stored {
-            self.groups.note_jump(member, stored.next(), offset.next());
+            self.groups.note_jump(member, stored.next(), next);
         }
-        if stored != Some(offset) {
-            self.emit_tracking(log, group, Action::StoreOffset(offset), fx);
+        if stored.map(StoredOffset::next) != Some(next) {
+            self.store_position(log, group, next, fx);
         }
     }
 
