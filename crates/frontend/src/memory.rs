@@ -219,7 +219,7 @@ impl MemoryBudget {
     /// Records the publishes that wait for unavailable queues, so that other connections pass them.
     #[doc(hidden)]
     pub fn set_stalled_publishes(&self, stalled: StalledPublishes) {
-        self.change_line(|line| line.stalled = stalled);
+        self.change_line(|line| line.set_stalled(stalled, self.limits().huge));
     }
 
     /// Returns how much of [`MemoryUse::Unstored`] those publishes took when they were recorded.

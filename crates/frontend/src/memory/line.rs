@@ -214,6 +214,14 @@ impl Line {
         }
     }
 
+    /// A huge message that has stalled ends its turn, because it will not leave the memory soon.
+    pub(super) fn set_stalled(&mut self, stalled: StalledPublishes, huge: usize) {
+        if stalled.n_bodies_over(huge) > self.stalled.n_bodies_over(huge) {
+            self.huge_bodies = Arc::default();
+        }
+        self.stalled = stalled;
+    }
+
     pub(super) fn has_precedence(&self, ticket: Ticket) -> bool {
         self.overdrawn == Some(ticket) || self.turns.contains(&ticket)
     }

@@ -1,6 +1,6 @@
 //! Measures the publishes that wait for unavailable queues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_model::{Block, ConnectionId};
 
@@ -15,8 +15,8 @@ pub struct StalledPublishes {
     /// The part of that which counts as [`MemoryUse::Unstored`](super::MemoryUse::Unstored).
     pub(super) unstored_bytes: usize,
     pub(super) publishers: BTreeSet<ConnectionId>,
-    /// The addresses of their large bodies, which count once however many queues share them.
-    pub(super) bodies: BTreeSet<usize>,
+    /// The sizes of their large bodies by address, which count once however many queues share them.
+    pub(super) bodies: BTreeMap<usize, usize>,
 }
 
 impl StalledPublishes {
@@ -27,9 +27,15 @@ impl StalledPublishes {
         self.unstored_bytes += unstored_bytes;
         self.bytes += unstored_bytes;
         for body in block.shared_bodies() {
-            if body.len() > UNCOUNTED_BYTES_MAX && self.bodies.insert(body.as_ptr().addr()) {
+            if body.len() > UNCOUNTED_BYTES_MAX
+                && self.bodies.insert(body.as_ptr().addr(), body.len()).is_none()
+            {
                 self.bytes += body.len();
             }
         }
+    }
+
+    pub(super) fn n_bodies_over(&self, bytes: usize) -> usize {
+        self.bodies.values().filter(|size| **size > bytes).count()
     }
 }

@@ -228,6 +228,24 @@ fn huge_reservation_waits_for_its_turn_and_holds_up_no_other() {
 }
 
 #[test]
+fn huge_message_that_stalls_ends_its_own_turn_only() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
+    let stall = |kib: &[usize]| {
+        let bodies = kib.iter().map(|kib| kib * KIB).enumerate().collect();
+        budget.set_stalled_publishes(StalledPublishes { bodies, ..StalledPublishes::default() });
+    };
+    let _stalled = budget.track(vec![0; 301 * KIB].into());
+    stall(&[300]);
+    assert!(budget.has_huge());
+    stall(&[300, 301]);
+    assert!(!budget.has_huge());
+    let _next = budget.track(vec![0; 301 * KIB].into());
+    stall(&[300, 301]);
+    assert!(budget.has_huge());
+}
+
+#[test]
 fn huge_upload_that_gives_back_its_room_ends_its_turn() {
     let budget = budget();
     budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
