@@ -252,6 +252,8 @@ impl Controller {
                 commands.push(ClusterCommand::NoteDurable { node: id, incarnation, durable });
             }
         }
+        // A returning node may be the only other one with the state of a node that is fenced now.
+        commands.sort_by_key(|command| !matches!(command, ClusterCommand::Unfence { .. }));
         commands.extend(self.health.leader_moves(metadata));
         commands.extend(self.restorer.syncs(metadata));
         // A returning node may bring the missing replicas back.
@@ -318,6 +320,15 @@ mod tests {
             }
         }
         done
+    }
+
+    #[test]
+    fn node_returns_before_another_is_fenced_in_the_same_tick() {
+        let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
+        run(&mut controller, &mut meta, &[1, 2], 0..4_000);
+        run(&mut controller, &mut meta, &[1], 4_000..5_500);
+        let done = run(&mut controller, &mut meta, &[1, 3], 5_500..8_000);
+        assert_eq!(done, ["7500 unfence 3", "7500 fence 2"]);
     }
 
     #[test]
