@@ -102,8 +102,7 @@ impl MemoryCredit {
         // Release 0.4.0 expects requests only as a leader, and may not answer while it is full.
         let asks_followers = self.peers.is_cluster_at(FeatureLevel::V4);
         let asked = in_sync.filter(|node| asks_followers || *node == self.peers.me());
-        let receivers = Receivers::new(asked.chain([leader]), bytes, share);
-        (Receivers { is_huge: bytes > limits.huge, ..receivers }, share)
+        (Receivers::new(asked.chain([leader]), bytes, share, limits.huge), share)
     }
 
     /// Returns whether huge blocks get no credit until this node's next

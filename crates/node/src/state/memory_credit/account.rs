@@ -37,12 +37,17 @@ pub(super) struct Receivers {
 }
 
 impl Receivers {
-    pub(super) fn new(nodes: impl Iterator<Item = NodeId>, bytes: usize, share: usize) -> Self {
+    pub(super) fn new(
+        nodes: impl Iterator<Item = NodeId>,
+        bytes: usize,
+        share: usize,
+        huge: usize,
+    ) -> Self {
         let class = if bytes <= share / LIGHT_SHARE { SizeClass::Light } else { SizeClass::Heavy };
         let mut keys = SmallVec::from_iter(nodes.map(|node| (node, class)));
         keys.sort_unstable();
         keys.dedup();
-        Self { keys, is_huge: false }
+        Self { keys, is_huge: bytes > huge }
     }
 }
 

@@ -24,7 +24,7 @@ impl Origin {
     fn send(&mut self, producer: ProducerKey, nodes: &[u64], bytes: usize) -> bool {
         let block = Arc::new(Block::new());
         self.unconfirmed.push(Arc::clone(&block));
-        let receivers = Receivers::new(nodes.iter().copied().map(NodeId), bytes, SHARE);
+        let receivers = Receivers::new(nodes.iter().copied().map(NodeId), bytes, SHARE, usize::MAX);
         let unsent = UnsentBlock { block: &block, bytes, is_urgent: false };
         self.line.take(producer, receivers, unsent, SHARE, self.now)
     }
