@@ -154,6 +154,21 @@ fn group_gets_marked_repeats_after_its_first_offset_was_lost() {
 }
 
 #[test]
+fn new_group_of_an_isolated_leader_gets_marked_repeats() {
+    assert_eq!(simulate(&Case::of(1_799_079_168_898), false).violation, None);
+}
+
+#[test]
+fn stalled_huge_messages_do_not_hold_up_one_for_a_healthy_queue() {
+    assert_eq!(simulate(&Case::of(1_799_079_146_325), false).violation, None);
+}
+
+#[test]
+fn restarted_node_waits_for_a_peer_that_returns_as_the_last_other_is_fenced() {
+    assert_eq!(simulate(&Case::of(1_799_079_171_559), false).violation, None);
+}
+
+#[test]
 fn cancelled_member_keeps_its_turn_when_its_node_stops_leading() {
     for case in [
         "1798997845443:Amqp10,Cancel,MoveLeader,StreamGroups,StreamQueue:9,18,24,26,46,56,92",
