@@ -27,7 +27,7 @@ const DISK_STALLED_AFTER_MS: u64 = 6_000;
 const UNRESOLVED_AFTER_MS: u64 = 4_000;
 
 /// The round trip from which a link can be the cause of late leases.
-const SLOW_ROUND_TRIP: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_ROUND_TRIP: Duration = Duration::from_secs(1);
 
 const LATE_LEASES: &str = "late lease renewals pause this node's deliveries most of the time";
 

@@ -97,7 +97,7 @@ impl World {
                     let health = process.node.health();
                     let round_trip = |peer| {
                         let to = self.machines.iter().position(|it| it.id == peer)?;
-                        Some(Duration::from_millis(self.network.round_trip_ms(of, to)))
+                        Some(self.round_trip(of, to))
                     };
                     health.note_round_trips(round_trip);
                     self.controller.report(
@@ -191,6 +191,11 @@ impl World {
             node.liveness().extend_lease(until, long.until(), now);
             node.liveness().run_lease_work(now);
         }
+    }
+
+    /// Returns the time that a slow link adds to a call between two machines.
+    pub(crate) fn round_trip(&self, of: usize, to: usize) -> Duration {
+        Duration::from_millis(self.network.round_trip_ms(of, to))
     }
 
     /// Returns the time that slow links add to a heartbeat or proposal of a machine, in

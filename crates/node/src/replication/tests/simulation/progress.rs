@@ -15,6 +15,7 @@ use super::requests::Request;
 use super::user::User;
 use super::wire::{Protocol, Style, Transacted};
 use super::{Run, Scene, trace};
+use crate::health::SLOW_ROUND_TRIP;
 
 /// The time in which a node must serve a bystander, in milliseconds. A node that was paused
 /// repeatedly stays out for up to a minute.
@@ -30,7 +31,7 @@ pub(super) fn check_service(run: &mut Run) {
     run.heal(&run.scene.members());
     run.serve_all();
     let mut machines = run.scene.data_members();
-    machines.sort_by_key(|machine| Some(*machine) == run.impaired);
+    machines.sort_by_key(|machine| is_impaired(run, *machine));
     declare_queue(run, machines[0]);
     if run.scene.routes.id(run.scene.plan.bystander_queue()).is_none() {
         return;
@@ -39,6 +40,17 @@ pub(super) fn check_service(run: &mut Run) {
         check_machine(run, machine);
     }
     run.scene.reach(Milestone::BystanderServed);
+}
+
+/// Returns whether a machine may be out of service. If a single link is so slow that it counts as
+/// cut, that is either of its ends, but not both.
+fn is_impaired(run: &Run, machine: usize) -> bool {
+    let Some(impaired) = run.impaired else { return false };
+    let world = &run.scene.world;
+    let is_cut = |at: &usize| world.round_trip(impaired, *at) >= SLOW_ROUND_TRIP;
+    machine == impaired
+        || (0..world.len()).filter(is_cut).eq([machine])
+            && world.metadata().is_live(world.id(impaired))
 }
 
 /// Returns whether a machine without links stays, because its pause would promote a stale mirror.
@@ -85,10 +97,10 @@ fn declare_queue(run: &mut Run, machine: usize) {
 
 fn check_machine(run: &mut Run, machine: usize) {
     let queue = run.scene.plan.bystander_queue();
-    let is_impaired = run.impaired == Some(machine);
     let mut seat = None;
     let mut number = None;
     run.wait_until(SERVED_WITHIN_MS, |run| {
+        let is_impaired = is_impaired(run, machine);
         let is_healthy = passes_health_check(machine, &run.scene);
         if is_impaired && !is_healthy || pause_would_lose_messages(run) {
             return Ok(());
