@@ -43,7 +43,8 @@ pub(in crate::queue) struct StreamDelivery {
     /// `None` while the stream has no consumers.
     pub(super) consumers: Option<Box<Consumers>>,
     groups: ConsumerGroups,
-    /// The groups whose start is not durable yet, each with the op that stores it.
+    /// The ops that store a group's first offset, or a lower one, until they are durable. The group
+    /// waits for that, because a takeover marks repeats only from the stored offset on.
     unstored_starts: BTreeMap<Reference, OpIndex>,
     /// Applies the settings of a work queue, which the released API lets an embedder give to a
     /// stream. No argument or policy sets them.

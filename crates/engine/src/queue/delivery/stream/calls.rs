@@ -270,8 +270,14 @@ impl StreamDelivery {
         action: Action,
         fx: &mut Effects,
     ) {
+        let stored = log.tables.expect_stream().references.offset(reference);
+        let is_start = matches!(action, Action::StoreOffset(new)
+            if stored.is_none_or(|stored| new.next() < stored.next()));
         let change = TrackingChange { reference: reference.clone(), action };
         log.emit(QueueOp::Track(Box::new(change)), fx, self);
+        if is_start && let Some(op) = log.ops.last() {
+            self.unstored_starts.insert(reference.clone(), op);
+        }
     }
 }
 

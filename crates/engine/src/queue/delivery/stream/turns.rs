@@ -162,7 +162,7 @@ impl StreamDelivery {
             && is_leader
             && Some(next) > stored
         {
-            self.store_position(log, group, next, fx);
+            self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
         }
         let next =
             log.tables.expect_stream().references.offset(group).map_or(0, StoredOffset::next);
@@ -180,18 +180,6 @@ impl StreamDelivery {
             if may_read {
                 self.wake(log, id, fx);
             }
-        }
-    }
-
-    /// Stores the offset at which a group continues. A takeover marks repeats from the stored offset
-    /// on, so a group that has none, or a later one, reads only once this one is durable.
-    fn store_position(&mut self, log: &mut Log, group: &Reference, next: u64, fx: &mut Effects) {
-        let stored = log.tables.expect_stream().references.offset(group);
-        self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
-        if stored.is_none_or(|stored| next < stored.next())
-            && let Some(op) = log.ops.last()
-        {
-            self.unstored_starts.insert(group.clone(), op);
         }
     }
 
@@ -231,12 +219,12 @@ impl StreamDelivery {
             (_, Start::Time(time)) => StreamOffset::Since(time),
             _ => unreachable!("only a time can need a block"),
         };
-        let next = self.start_member(log, member, from, now);
+        let offset = StoredOffset::before(self.start_member(log, member, from, now));
         if let Some(stored) = stored {
-            self.groups.note_jump(member, stored.next(), next);
+            self.groups.note_jump(member, stored.next(), offset.next());
         }
-        if stored.map(StoredOffset::next) != Some(next) {
-            self.store_position(log, group, next, fx);
+        if stored != Some(offset) {
+            self.emit_tracking(log, group, Action::StoreOffset(offset), fx);
         }
     }
 
