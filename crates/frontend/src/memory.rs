@@ -268,7 +268,8 @@ impl MemoryBudget {
         self.change_line(|line| line.give_turn(self.usage()));
     }
 
-    /// Returns whether the message of the last turn, or a later huge one, is still in memory.
+    /// Returns whether the message of the last turn, or a later huge one, is still in memory and
+    /// has not stalled.
     #[must_use]
     pub fn has_huge(&self) -> bool {
         self.line.lock().has_huge()

@@ -117,6 +117,8 @@ pub(super) struct Line {
     last_turn: Ticket,
     /// Each huge body that has entered memory since that turn began holds a clone.
     pub(super) huge_bodies: Arc<()>,
+    /// How many of those have stalled. They will not leave the memory soon, and hold no turn.
+    n_huge_stalled: usize,
     pub(super) accounts: Accounts,
     pub(super) stalled: StalledPublishes,
 }
@@ -211,14 +213,13 @@ impl Line {
             self.turns.insert(ticket);
             self.last_turn = ticket;
             self.huge_bodies = Arc::default();
+            self.n_huge_stalled = 0;
         }
     }
 
-    /// A huge message that has stalled ends its turn, because it will not leave the memory soon.
     pub(super) fn set_stalled(&mut self, stalled: StalledPublishes, huge: usize) {
-        if stalled.n_bodies_over(huge) > self.stalled.n_bodies_over(huge) {
-            self.huge_bodies = Arc::default();
-        }
+        let (before, now) = (self.stalled.n_bodies_over(huge), stalled.n_bodies_over(huge));
+        self.n_huge_stalled = (self.n_huge_stalled + now).saturating_sub(before);
         self.stalled = stalled;
     }
 
@@ -227,7 +228,8 @@ impl Line {
     }
 
     pub(super) fn has_huge(&self) -> bool {
-        self.turns.contains(&self.last_turn) || Arc::strong_count(&self.huge_bodies) > 1
+        let n_bodies = Arc::strong_count(&self.huge_bodies) - 1;
+        self.turns.contains(&self.last_turn) || n_bodies > self.n_huge_stalled
     }
 
     /// The holder of the overdraft shares the turn of another, which may be waiting for it.

@@ -238,10 +238,12 @@ fn huge_message_that_stalls_ends_its_own_turn_only() {
     let _stalled = budget.track(vec![0; 301 * KIB].into());
     stall(&[300]);
     assert!(budget.has_huge());
+    let other = budget.track(vec![0; 301 * KIB].into());
     stall(&[300, 301]);
+    assert!(budget.has_huge());
+    drop(other);
     assert!(!budget.has_huge());
-    let _next = budget.track(vec![0; 301 * KIB].into());
-    stall(&[300, 301]);
+    stall(&[]);
     assert!(budget.has_huge());
 }
 

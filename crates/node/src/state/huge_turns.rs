@@ -6,7 +6,8 @@
 //! after a lost or late frame, and beside an older release, two nodes may go at once.
 //!
 //! A node that has such a message in memory may pass it on, as a dead letter or a delivery. It
-//! announces [`HOLDING`] meanwhile, so that no turn begins.
+//! announces [`HOLDING`] meanwhile, so that no turn begins, unless the message waits for an
+//! unavailable queue.
 //!
 //! During an outage each node can collect such a message, so a resend needs another turn. A node
 //! that waits for one announces its number instead of [`HOLDING`].
