@@ -31,7 +31,7 @@ pub(super) fn check_service(run: &mut Run) {
     run.heal(&run.scene.members());
     run.serve_all();
     let mut machines = run.scene.data_members();
-    machines.sort_by_key(|machine| is_impaired(run, *machine));
+    machines.sort_by_key(|machine| Some(*machine) == impaired_machine(run));
     declare_queue(run, machines[0]);
     if run.scene.routes.id(run.scene.plan.bystander_queue()).is_none() {
         return;
@@ -42,15 +42,16 @@ pub(super) fn check_service(run: &mut Run) {
     run.scene.reach(Milestone::BystanderServed);
 }
 
-/// Returns whether a machine may be out of service. If a single link is so slow that it counts as
-/// cut, that is either of its ends, but not both.
-fn is_impaired(run: &Run, machine: usize) -> bool {
-    let Some(impaired) = run.impaired else { return false };
-    let world = &run.scene.world;
-    let is_cut = |at: &usize| world.round_trip(impaired, *at) >= SLOW_ROUND_TRIP;
-    machine == impaired
-        || (0..world.len()).filter(is_cut).eq([machine])
-            && world.metadata().is_live(world.id(impaired))
+/// Returns the one machine that may be out of service. If a single link is so slow that it counts
+/// as cut, the cluster may have paused its other end.
+fn impaired_machine(run: &Run) -> Option<usize> {
+    let (drawn, world) = (run.impaired?, &run.scene.world);
+    let is_live = |at| world.metadata().is_live(world.id(at));
+    let is_cut = |at: &usize| world.round_trip(drawn, *at) >= SLOW_ROUND_TRIP;
+    match Vec::from_iter((0..world.len()).filter(is_cut))[..] {
+        [other] if is_live(drawn) && !is_live(other) => Some(other),
+        _ => Some(drawn),
+    }
 }
 
 /// Returns whether a machine without links stays, because its pause would promote a stale mirror.
@@ -100,7 +101,7 @@ fn check_machine(run: &mut Run, machine: usize) {
     let mut seat = None;
     let mut number = None;
     run.wait_until(SERVED_WITHIN_MS, |run| {
-        let is_impaired = is_impaired(run, machine);
+        let is_impaired = impaired_machine(run) == Some(machine);
         let is_healthy = passes_health_check(machine, &run.scene);
         if is_impaired && !is_healthy || pause_would_lose_messages(run) {
             return Ok(());
