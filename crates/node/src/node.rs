@@ -631,6 +631,7 @@ impl Node {
                 Sender::Publishes(queue) => self.origin.publishes().resume_publishes(queue, turn),
                 Sender::Deliveries(id) => self.leader.deliveries().serve_consumer(id, turn),
                 Sender::Transients => self.applier.transient().serve_fetches(),
+                Sender::Repairs(peer) => self.replicas.repair().resume_responses(peer),
             }
             self.dispatcher.finish(turn);
         }

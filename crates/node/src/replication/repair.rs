@@ -157,6 +157,11 @@ impl ChunkRepair {
         self.donor.serve(&|cell, key| self.read_for_peer(store, cell, key, now), store);
     }
 
+    /// Resumes the responses that have waited for room on the connection to a peer.
+    pub(crate) fn resume_responses(&self, to: NodeId) {
+        self.donor.resume(to);
+    }
+
     /// Ends the attempts that have timed out, and starts those that are due.
     pub(crate) fn tick(&self, now: Timestamp) {
         self.timer.reset();

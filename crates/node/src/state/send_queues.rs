@@ -1,9 +1,9 @@
 //! The frames that wait to be sent to each peer, and the byte budget that makes senders wait.
 //!
 //! A peer connection never discards a frame while it is up. Bulk senders (forwarded publishes,
-//! deliveries, replication, direct replies, transient topology pages) check the budget first and
-//! queue up for it; control frames are always accepted. Each bulk sender has its own window, so
-//! waiting holds bounded memory.
+//! deliveries, replication, direct replies, transient topology pages, repairs) check the budget
+//! first and queue up for it; control frames are always accepted. Each bulk sender has its own
+//! window, so waiting holds bounded memory.
 
 mod parked;
 
@@ -44,6 +44,8 @@ pub(crate) enum Sender {
     Deliveries(ConsumerId),
     /// A page of the transient topology.
     Transients,
+    /// The messages of the peer's damaged chunks.
+    Repairs(NodeId),
 }
 
 enum Waiter {

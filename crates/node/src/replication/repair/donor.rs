@@ -1,7 +1,7 @@
 //! [`Donor`]: gives a replica's intact messages to a peer whose chunk for them is damaged.
 //!
 //! Any replica answers, in sync or not. The store's writer does the work, so no chunk is written or
-//! deleted meanwhile.
+//! deleted meanwhile. Each response is a copy of a chunk, so it waits for room on its connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use leveret_store::{ChunkKey, MessageStore, StoreError};
 use parking_lot::Mutex;
 
 use super::damage::ATTEMPTS_MAX;
-use crate::state::{Holdings, NodeState, QueueCell, chunk_key};
+use crate::state::{Holdings, NodeState, QueueCell, Sender, chunk_key};
 
 /// The result of reading a chunk.
 pub(super) enum ChunkRead {
@@ -32,8 +32,16 @@ type ChunkReader<'a> = &'a dyn Fn(&Arc<QueueCell>, ChunkKey) -> ChunkRead;
 /// Answers the repair requests of peers.
 pub(super) struct Donor {
     state: Arc<NodeState>,
-    /// The newest [`ATTEMPTS_MAX`] requests of each peer. It has given up the older ones.
-    requests: Mutex<BTreeMap<NodeId, VecDeque<RepairRequest>>>,
+    requests: Mutex<BTreeMap<NodeId, Requests>>,
+}
+
+/// The requests of one peer.
+#[derive(Default)]
+struct Requests {
+    /// The newest [`ATTEMPTS_MAX`]. The peer has given up the older ones.
+    waiting: VecDeque<RepairRequest>,
+    /// Whether the first has waited for its connection, which others may have filled again since.
+    has_turn: bool,
 }
 
 /// A response that is being sent.
@@ -52,7 +60,7 @@ impl Donor {
     pub(super) fn enqueue(&self, from: NodeId, request: RepairRequest) {
         {
             let mut requests = self.requests.lock();
-            let of_peer = requests.entry(from).or_default();
+            let of_peer = &mut requests.entry(from).or_default().waiting;
             if of_peer.len() == ATTEMPTS_MAX {
                 of_peer.pop_front();
             }
@@ -61,10 +69,18 @@ impl Donor {
         self.state.journal().request_tasks();
     }
 
+    /// Lets one response go to a peer whose connection has had room.
+    pub(super) fn resume(&self, to: NodeId) {
+        if let Some(of_peer) = self.requests.lock().get_mut(&to) {
+            of_peer.has_turn = true;
+        }
+        self.state.journal().request_tasks();
+    }
+
     pub(super) fn serve(&self, read: ChunkReader<'_>, store: &dyn MessageStore) {
-        let requests = std::mem::take(&mut *self.requests.lock());
-        for (to, of_peer) in requests {
-            for request in of_peer {
+        let peers = Vec::from_iter(self.requests.lock().keys().copied());
+        for to in peers {
+            for request in std::iter::from_fn(|| self.take_request(to)).take(ATTEMPTS_MAX) {
                 let mut response = Response { state: &self.state, to, request, n_excerpts: 0 };
                 let is_exhaustive = response.send_excerpts(read, store);
                 let attempt = request.attempt;
@@ -73,6 +89,19 @@ impl Donor {
                 self.state.peers().send_frame(to, end);
             }
         }
+    }
+
+    /// Takes the oldest request of a peer, if its response may be sent now.
+    fn take_request(&self, to: NodeId) -> Option<RepairRequest> {
+        let mut requests = self.requests.lock();
+        let of_peer = requests.get_mut(&to)?;
+        let may_send = std::mem::take(&mut of_peer.has_turn)
+            || self.state.peers().send_queues().admits(to, Sender::Repairs(to));
+        let request = of_peer.waiting.pop_front_if(|_| may_send);
+        if of_peer.waiting.is_empty() {
+            requests.remove(&to);
+        }
+        request
     }
 }
 

@@ -2,14 +2,16 @@
 //! others are counted once.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::view::Scan;
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 use leveret_store::ChunkKey;
 
 use super::super::repair::{ATTEMPTS_MAX, UNNEEDED_READ_PATIENCE_MS};
 use super::*;
-use crate::testing::Harm;
+use crate::testing::{Detail, Harm};
 
 const N: u32 = 60;
 
@@ -263,6 +265,26 @@ fn many_damaged_chunks_take_turns() {
     world.run_for(500);
     let counts = world.node(2).unwrap().replicas().repair().n_damaged_and_attempts();
     assert_eq!(counts, (n_damaged, ATTEMPTS_MAX));
+    wait_until_repaired(&mut world, queue);
+}
+
+#[test]
+fn responses_for_large_chunks_wait_for_their_connection() {
+    const BODY_BYTES: usize = 1 << 20;
+    let (mut world, queue) = stored(World::new(3, 10), true);
+    world.body_bytes = BODY_BYTES;
+    publish(&mut world, queue, N..N + 2 * ATTEMPTS_MAX as u32);
+    restart_all(&mut world, queue);
+    assert!(world.corrupt_chunks(2, queue) > ATTEMPTS_MAX);
+    let donor = Arc::clone(world.node(0).unwrap());
+    donor.set_memory_limits(MemoryLimits::new(8 * BODY_BYTES, BODY_BYTES));
+    world.detail = Some(Detail { snapshot_lag: 1_000, path_rate: 10_000 });
+    world.scrub(2);
+    let copies_max = (0..3_000).map(|_| {
+        world.run_for(1);
+        donor.memory().used_for(MemoryUse::Messages) / BODY_BYTES
+    });
+    assert_eq!(copies_max.max(), Some(1));
     wait_until_repaired(&mut world, queue);
 }
 
