@@ -117,7 +117,8 @@ pub(super) struct Line {
     last_turn: Ticket,
     /// Each huge body that has entered memory since that turn began holds a clone.
     pub(super) huge_bodies: Arc<()>,
-    /// How many of those have stalled. They will not leave the memory soon, and hold no turn.
+    /// How many huge bodies have stalled since then. They will not leave the memory soon, so as many
+    /// clones hold no turn.
     n_huge_stalled: usize,
     pub(super) accounts: Accounts,
     pub(super) stalled: StalledPublishes,
@@ -219,7 +220,7 @@ impl Line {
 
     pub(super) fn set_stalled(&mut self, stalled: StalledPublishes, huge: usize) {
         let (before, now) = (self.stalled.n_bodies_over(huge), stalled.n_bodies_over(huge));
-        self.n_huge_stalled = (self.n_huge_stalled + now).saturating_sub(before);
+        self.n_huge_stalled = now.min(self.n_huge_stalled + now.saturating_sub(before));
         self.stalled = stalled;
     }
 
