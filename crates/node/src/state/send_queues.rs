@@ -110,8 +110,11 @@ impl SendQueue {
     }
 
     fn is_over_budget(&self, bytes: usize) -> bool {
-        let bytes_max = Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE);
-        bytes >= bytes_max && !Regression::FullLinkResets.is_planted()
+        bytes >= self.budget_bytes() && !Regression::FullLinkResets.is_planted()
+    }
+
+    fn budget_bytes(&self) -> usize {
+        Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE)
     }
 
     /// Counts the large messages that were copied into a frame. Replication frames share the log's.
@@ -248,6 +251,11 @@ impl SendQueues {
     /// Returns each connected peer with the bytes that count against its budget.
     pub(crate) fn waiting_bytes(&self) -> Vec<(NodeId, usize)> {
         self.inner.lock().up.iter().map(|(node, peer)| (*node, peer.bytes)).collect()
+    }
+
+    /// Returns the budget of a peer's connection, or 0 without one.
+    pub(crate) fn budget_bytes(&self, to: NodeId) -> usize {
+        self.inner.lock().up.get(&to).map_or(0, SendQueue::budget_bytes)
     }
 
     /// Queues a frame regardless of the budget.

@@ -38,10 +38,10 @@ pub(super) struct Donor {
 /// The requests of one peer.
 #[derive(Default)]
 struct Requests {
-    /// The newest [`ATTEMPTS_MAX`]. The peer has given up the older ones.
+    /// The newest [`ATTEMPTS_MAX`]. The peer repeats an older one that it still needs.
     waiting: VecDeque<RepairRequest>,
-    /// Whether the first has waited for its connection, which others may have filled again since.
-    has_turn: bool,
+    /// The bytes that may follow a wait for the connection, even if others have filled it again.
+    turn_bytes: usize,
 }
 
 /// A response that is being sent.
@@ -50,6 +50,7 @@ struct Response<'a> {
     to: NodeId,
     request: RepairRequest,
     n_excerpts: usize,
+    bytes: usize,
 }
 
 impl Donor {
@@ -69,10 +70,10 @@ impl Donor {
         self.state.journal().request_tasks();
     }
 
-    /// Lets one response go to a peer whose connection has had room.
+    /// Gives a turn to the responses for a peer whose connection has had room.
     pub(super) fn resume(&self, to: NodeId) {
         if let Some(of_peer) = self.requests.lock().get_mut(&to) {
-            of_peer.has_turn = true;
+            of_peer.turn_bytes = self.state.peers().send_queues().budget_bytes(to);
         }
         self.state.journal().request_tasks();
     }
@@ -81,12 +82,16 @@ impl Donor {
         let peers = Vec::from_iter(self.requests.lock().keys().copied());
         for to in peers {
             for request in std::iter::from_fn(|| self.take_request(to)).take(ATTEMPTS_MAX) {
-                let mut response = Response { state: &self.state, to, request, n_excerpts: 0 };
+                let mut response =
+                    Response { state: &self.state, to, request, n_excerpts: 0, bytes: 0 };
                 let is_exhaustive = response.send_excerpts(read, store);
                 let attempt = request.attempt;
                 let n_excerpts = response.n_excerpts;
                 let end = RepairMessage::End { attempt, n_excerpts, is_exhaustive };
                 self.state.peers().send_frame(to, end);
+                if let Some(of_peer) = self.requests.lock().get_mut(&to) {
+                    of_peer.turn_bytes = of_peer.turn_bytes.saturating_sub(response.bytes);
+                }
             }
         }
     }
@@ -95,7 +100,7 @@ impl Donor {
     fn take_request(&self, to: NodeId) -> Option<RepairRequest> {
         let mut requests = self.requests.lock();
         let of_peer = requests.get_mut(&to)?;
-        let may_send = std::mem::take(&mut of_peer.has_turn)
+        let may_send = of_peer.turn_bytes > 0
             || self.state.peers().send_queues().admits(to, Sender::Repairs(to));
         let request = of_peer.waiting.pop_front_if(|_| may_send);
         if of_peer.waiting.is_empty() {
@@ -162,6 +167,7 @@ impl Response<'_> {
 
     fn send(&mut self, excerpt: &Excerpt, positions: SeqRange) {
         let Some(data) = excerpt.encode(positions) else { return };
+        self.bytes += data.len();
         let attempt = self.request.attempt;
         let arrived_at = excerpt.arrived_at;
         let message = RepairMessage::Excerpt { attempt, arrived_at, data: data.into() };
