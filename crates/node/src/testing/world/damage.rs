@@ -46,6 +46,18 @@ impl World {
         damaged.filter(|key| live.contains(&chunk_id(*key))).collect()
     }
 
+    /// Returns whether a queue has a damaged chunk that is live, or whose removal may not be
+    /// committed.
+    pub(crate) fn needs_damaged_chunk(&self, of: usize, queue: QueueId) -> bool {
+        let cell = self.node(of).and_then(|node| node.state().queues().get(queue));
+        let has_uncommitted_ops = cell.is_some_and(|cell| {
+            let queue = cell.queue.lock();
+            queue.log().last_durable_op() < queue.last_op()
+        });
+        !self.damaged_live_chunks(of, queue).is_empty()
+            || has_uncommitted_ops && !self.damaged_chunks(of, queue).is_empty()
+    }
+
     /// Returns the numbers at the start of the bodies in an intact chunk.
     pub(crate) fn numbers_in(&self, of: usize, key: ChunkKey) -> Vec<u32> {
         let data = self.store(of).read_chunk(&key).unwrap();

@@ -116,7 +116,7 @@ impl Run {
         let world = &self.scene.world;
         let Some(id) = self.scene.routes.id(queue) else { return false };
         // A follower's snapshot may wait for a chunk that only a stopped machine has.
-        if world.leader(id).is_some_and(|at| !world.damaged_live_chunks(at, id).is_empty()) {
+        if world.leader(id).is_some_and(|at| world.needs_damaged_chunk(at, id)) {
             return false;
         }
         let is_up = |node| up.iter().any(|at| world.id(*at) == node);
