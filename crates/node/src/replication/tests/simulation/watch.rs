@@ -278,7 +278,10 @@ impl Watch {
             } else if now - *usable_at >= REFUSED_AFTER_MS {
                 // The outage has begun between two looks.
                 let served_until = *served_at + LEASE_MS;
-                scene.ledger.unavailable_for_long(scene.index_of(cell.id), served_until);
+                // The id of a non-durable queue is unknown while its declare is in doubt.
+                let by_name = || scene.plan.index_of(&node.state().queue_meta(cell.id)?.name);
+                let queue = scene.index_of(cell.id).or_else(by_name);
+                scene.ledger.unavailable_for_long(queue, served_until);
             }
         }
     }
