@@ -239,6 +239,9 @@ impl User {
 
     fn end(&mut self, scene: &mut Scene) {
         self.consuming.lose_connection(scene);
+        if let Some(Request::DeclareQueue(queue)) = self.request.as_ref().map(|it| it.request) {
+            scene.routes.renewal_ended(queue);
+        }
         if let Some(queue) = self.own_queue {
             scene.routes.orphan(queue);
         }
