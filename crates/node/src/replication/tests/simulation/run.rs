@@ -227,7 +227,10 @@ impl Run {
         while let Some(touched) = self.scene.world.step(until) {
             self.scene.ledger.now = self.scene.world.now;
             match touched {
-                Touched::One(machine) => self.serve(machine),
+                Touched::One(machine) => {
+                    self.watch.note_late_renewal(machine, &mut self.scene);
+                    self.serve(machine);
+                }
                 Touched::All => {
                     self.watch.look_at_raft(&mut self.scene);
                     self.scene.expire_abandoned_requests();

@@ -9,7 +9,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::liveness::LEASE_MS;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::drops::{DropSite, Dropped};
-use leveret_engine::{BindingSpec, Destination, QueueId, Table};
+use leveret_engine::{BindingSpec, Destination, QueueId, Table, Timestamp};
 use leveret_frontend::memory::MemoryUse;
 
 use super::coverage::Milestone;
@@ -59,6 +59,8 @@ pub(super) struct Watch {
     log_bytes_ever: BTreeMap<usize, u64>,
     /// The last time when each machine had fsynced all its writes.
     synced_at: BTreeMap<usize, u64>,
+    /// The end of each machine's lease at the last look for outages.
+    leases: BTreeMap<usize, Timestamp>,
     /// The last lease renewal at which each machine could use each queue.
     usable_at: BTreeMap<(usize, QueueId), u64>,
     /// The last time at which each machine could reach each queue's leader, with its majority.
@@ -255,11 +257,20 @@ impl Watch {
         log.byte_len() as u64
     }
 
+    /// Calls [`Self::note_outages`] if a machine's lease was renewed between two heartbeats.
+    pub(super) fn note_late_renewal(&mut self, machine: usize, scene: &mut Scene) {
+        let lease = scene.world.running(machine).map(|node| node.state().lease_until());
+        if lease != self.leases.get(&machine).copied() {
+            self.note_outages(machine, scene);
+        }
+    }
+
     /// Tells the ledger about the queues that a machine could not use for so long that it may nack.
     /// A node looks at them whenever it renews its lease.
     pub(super) fn note_outages(&mut self, machine: usize, scene: &mut Scene) {
         let Some(node) = scene.world.running(machine).cloned() else { return };
         let (peers, now) = (node.state().peers(), scene.world.now);
+        self.leases.insert(machine, node.state().lease_until());
         let is_renewed = node.state().lease_until().0 == now + LEASE_MS;
         for cell in node.state().queues().all() {
             let is_reachable = match peers.leader_of(cell.id) {
