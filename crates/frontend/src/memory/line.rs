@@ -117,8 +117,8 @@ pub(super) struct Line {
     last_turn: Ticket,
     /// Each huge body that has entered memory since that turn began holds a clone.
     pub(super) huge_bodies: Arc<()>,
-    /// How many huge bodies have stalled since then. They will not leave the memory soon, so as many
-    /// clones hold no turn.
+    /// How many huge bodies have stalled since then. They will not leave the memory soon, so as
+    /// many clones hold no turn.
     n_huge_stalled: usize,
     pub(super) accounts: Accounts,
     pub(super) stalled: StalledPublishes,
