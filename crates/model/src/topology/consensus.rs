@@ -311,14 +311,20 @@ impl Topology {
         }
     }
 
+    /// Returns whether a declare that this node has proposed is about to take a queue name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_queue_reserved(&self, vhost: &Arc<str>, name: &Arc<str>) -> bool {
+        let kinds = [ReservationKind::Queue, ReservationKind::MirroredQueue];
+        kinds.into_iter().any(|kind| self.reservations.has(kind, vhost, name))
+            && !self.queue(vhost, name).is_some_and(|it| self.is_committed(it.id))
+    }
+
     /// Runs the admission checks of a transient command.
     fn admit_transient(&self, command: &Command) -> Result<(), BrokerError> {
         match command {
             Command::DeclareQueue(declare) => {
-                let known = || self.queue(&declare.vhost, &declare.name);
-                let is_reserved = self.reservations.has_mirrored(declare)
-                    || self.reservations.has(ReservationKind::Queue, &declare.vhost, &declare.name);
-                if is_reserved && !known().is_some_and(|it| self.is_committed(it.id)) {
+                if self.is_queue_reserved(&declare.vhost, &declare.name) {
                     return reserved_by_durable_declare(&declare.resource());
                 }
                 self.admit_queue(declare).map(|_| ())

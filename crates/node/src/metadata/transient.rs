@@ -411,6 +411,9 @@ impl TransientSync {
                 update.state.registry.settle_due(update.topology, now)
             });
         }
+        if self.transients.lock().registry.has_reserved() {
+            self.change_transients(now, |update| update.state.registry.review_reserved());
+        }
         let is_interrupted;
         {
             let state = &mut *self.transients.lock();

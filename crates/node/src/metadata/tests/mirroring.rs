@@ -22,6 +22,38 @@ fn mirrored_world(seed: u64) -> World {
     world
 }
 
+#[test]
+fn declare_is_not_answered_while_another_node_proposes_the_same_name() {
+    let mut world = mirrored_world(1);
+    world.run_for(APPLIED_WITHIN_MS);
+    let [mut early, mut late] = [1, 2].map(|on| client(&world, on));
+    world.set_raft_partitioned(1, true);
+    send(&mut world, &mut early, Call::DeclareQueue(transient_queue("q")));
+    world.set_policy("", &[("max-length", ParameterValue::Integer(10))]);
+    world.run_for(APPLIED_WITHIN_MS);
+    send(&mut world, &mut late, Call::DeclareQueue(transient_queue("q")));
+    world.run_for(200);
+    late.now = world.time();
+    assert!(!late.has_response());
+    world.set_raft_partitioned(1, false);
+    let [first, second] = [early, late].map(|mut client| match answer(&mut world, &mut client) {
+        Answer::Declared(Ok(declared)) => declared.queue.id,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
+fn lost_proposal_delays_a_declare_of_its_name_for_five_seconds() {
+    let mut world = ready(World::new(3, 1));
+    let lost = Command::DeclareQueue(durable_queue("q"));
+    let reserved = world.node(1).unwrap().state().topology().write().submit_command(&lost.into());
+    assert!(matches!(reserved, Ok(None)));
+    let began_at = world.now;
+    declare(&mut world, 2, transient_queue("q"));
+    assert!((4_000..6_000).contains(&(world.now - began_at)));
+}
+
 /// Declares a non-durable queue, and waits until the other nodes have applied a Raft entry.
 fn declare_transient(world: &mut World, on: usize, name: &str) -> QueueId {
     let queue = declare(world, on, transient_queue(name));

@@ -29,7 +29,7 @@ impl Registry {
             self.set.retract(obsolete);
             let step = match &key {
                 Key::Queue(vhost, name) => {
-                    self.note_contest(&key);
+                    self.note_contest(&key, topology.is_queue_reserved(vhost, name));
                     self.queue_step(topology, &key, vhost, name)
                 }
                 Key::Exchange(vhost, name) => {
