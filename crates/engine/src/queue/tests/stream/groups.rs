@@ -52,7 +52,10 @@ impl Bench {
     }
 
     pub(super) fn join(&mut self, spec: ConsumerSpec) -> Result<(), BrokerError> {
-        self.queue.consume(spec, self.now, &mut self.fx)
+        self.queue.consume(spec, self.now, &mut self.fx)?;
+        // A new group reads once its start is durable.
+        self.sync();
+        Ok(())
     }
 
     pub(super) fn resume(&mut self, spec: ConsumerSpec, held: &[SeqRange]) {
@@ -503,12 +506,14 @@ fn message_whose_requeue_was_lost_is_marked_unlike_one_that_never_arrived() {
 }
 
 #[test]
-fn backlog_is_marked_if_the_first_offset_was_lost_with_its_leader() {
+fn member_whose_first_offset_was_lost_with_its_leader_waits_until_it_is_stored_again() {
     let mut bench = Bench::with_messages(4);
     bench.fail_over();
     bench.resume(resuming(member(1, ACKS, None), Standing::Reading, 2), &[]);
     bench.end_roll_call();
-    assert_eq!(bench.take_repeats(1), [(2, 0), (3, 0)]);
+    assert_eq!(bench.take(1), []);
+    bench.sync();
+    assert_eq!(bench.take(1), same(2..4));
 }
 
 #[test]

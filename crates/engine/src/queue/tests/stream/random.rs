@@ -214,6 +214,7 @@ proptest! {
             world.apply(step);
         }
         for _ in 0..2 * N_MESSAGES {
+            world.bench.sync();
             for index in 0..world.clients.len() {
                 world.apply(Step::Receive(index));
                 world.apply(Step::Work(index, 0, Settlement::Ack));
