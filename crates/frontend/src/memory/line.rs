@@ -219,8 +219,9 @@ impl Line {
     }
 
     pub(super) fn set_stalled(&mut self, stalled: StalledPublishes, huge: usize) {
-        let (before, now) = (self.stalled.n_bodies_over(huge), stalled.n_bodies_over(huge));
-        self.n_huge_stalled = now.min(self.n_huge_stalled + now.saturating_sub(before));
+        let n_stalled = stalled.n_bodies_over(huge);
+        let n_new = n_stalled.saturating_sub(self.stalled.n_bodies_over(huge));
+        self.n_huge_stalled = n_stalled.min(self.n_huge_stalled + n_new);
         self.stalled = stalled;
     }
 

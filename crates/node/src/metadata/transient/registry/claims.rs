@@ -92,7 +92,7 @@ impl Registry {
 
     fn losers(&self, key: &Key) -> impl Iterator<Item = QueueId> + use<'_> {
         let is_reserved = self.reserved.get(key).is_some_and(|n_left| *n_left > 0);
-        let winner = self.winner(key).filter(|_| !is_reserved).and_then(|declare| declare.id);
+        let winner = if is_reserved { None } else { self.winner(key).and_then(|it| it.id) };
         self.claims(key).filter_map(|(_, declare)| declare.id).filter(move |id| Some(*id) != winner)
     }
 

@@ -45,7 +45,8 @@ pub(super) fn check_service(run: &mut Run) {
 /// Returns the one machine that may be out of service. If a single link is so slow that it counts
 /// as cut, the cluster may have paused its other end.
 fn impaired_machine(run: &Run) -> Option<usize> {
-    let (drawn, world) = (run.impaired?, &run.scene.world);
+    let drawn = run.impaired?;
+    let world = &run.scene.world;
     let is_live = |at| world.metadata().is_live(world.id(at));
     let is_cut = |at: &usize| world.round_trip(drawn, *at) >= SLOW_ROUND_TRIP;
     match Vec::from_iter((0..world.len()).filter(is_cut))[..] {
