@@ -1,21 +1,16 @@
 //! Tests that publishes and gets are answered in time while their queue is unavailable.
 
-use leveret_cluster::metadata::NodeRole;
-use leveret_engine::{BrokerError, QueueId, Table};
+use leveret_engine::{BrokerError, QueueId};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
 use crate::proxy::table::WAIT_MS;
-use crate::testing::{Client, Publisher, World, bodies, drain};
+use crate::testing::{Client, Publisher, World, bodies, drain, quorum_of_two};
 
 /// Returns a quorum queue on nodes 0 and 1 of three, whose follower is down. The third node is a
 /// witness, so it cannot take the follower's place.
 fn without_majority() -> (World, QueueId) {
-    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
-    let mut arguments = Table::default();
-    arguments.insert("x-queue-type", "quorum");
-    arguments.insert("x-quorum-initial-group-size", 2);
-    let queue = world.declare_as(0, "q", arguments);
+    let (mut world, queue) = quorum_of_two();
     assert_eq!(world.in_sync(queue), [0, 1]);
     world.crash(1, 0);
     world.run_for(3_000);

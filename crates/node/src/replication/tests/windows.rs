@@ -5,8 +5,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use leveret_amqp10::{Begin, Close, Open, Transfer, put_data};
-use leveret_cluster::metadata::NodeRole;
-use leveret_engine::{Body, NewRecord, QueueId, Table, Timestamp};
+use leveret_engine::{Body, NewRecord, QueueId, Timestamp};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
@@ -16,7 +15,7 @@ use leveret_protocol_amqp10::{Connection, Settings, Transport};
 
 use super::{mirrored, publish, text, wait_in_sync};
 use crate::testing::amqp::Amqp;
-use crate::testing::{Client, Publisher, Socket, World, get};
+use crate::testing::{Client, Publisher, Socket, World, get, quorum_of_two};
 
 const BUDGET_BYTES: usize = 12 << 20;
 
@@ -35,16 +34,6 @@ fn cluster() -> (World, [QueueId; 3]) {
         node.commit().checkpoints().set_window(SHARE_BYTES as u64);
     }
     (world, queues)
-}
-
-/// Returns two nodes and a witness, and a quorum queue that needs both nodes.
-fn quorum_of_two() -> (World, QueueId) {
-    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
-    let mut arguments = Table::default();
-    arguments.insert("x-queue-type", "quorum");
-    arguments.insert("x-quorum-initial-group-size", 2);
-    let queue = world.declare_as(0, "q", arguments);
-    (world, queue)
 }
 
 /// Returns clients that have each published a share.
