@@ -55,10 +55,17 @@ fn decoded_client_properties_raise_no_alarm() {
 fn new_clients_wait_while_connections_fill_the_memory() {
     let Some(nodes) = Nodes::start(1, 64 * MIB) else { return };
     let broker = nodes.brokers()[0];
+    let is_full = || broker.log().contains("memory is nearly full; new clients wait");
     let mut sockets = Vec::new();
-    while !broker.log().contains("memory is nearly full; new clients wait") {
+    while !is_full() {
         assert!(sockets.len() < 7000, "{}", broker.log());
         sockets.extend((0..100).map(|_| open(nodes.first().stomp, STOMP_CONNECT)));
+        // A test that ran ahead of the broker would fill the listen backlog, and block in `open`.
+        let last = sockets.last().unwrap();
+        last.set_nonblocking(true).unwrap();
+        eventually("the broker answers, or makes clients wait", TIMEOUT, || {
+            (last.peek(&mut [0]).is_ok() || is_full()).then_some(())
+        });
     }
     let mut waiting = open(nodes.first().stomp, STOMP_CONNECT);
     drop(sockets);
