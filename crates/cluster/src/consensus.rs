@@ -90,6 +90,20 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
     }
 }
 
+/// What a state machine has made of a command from this node.
+#[doc(hidden)]
+pub enum Offer {
+    /// The command was rejected, or it was transient and has been applied.
+    Done(TopologyOutcome),
+    /// The command has to go through Raft.
+    Propose(NameGuard),
+}
+
+/// Keeps the names of a proposal reserved. The consensus drops it as soon as the proposal has been
+/// applied or has failed, and before it reports that.
+#[doc(hidden)]
+pub type NameGuard = Box<dyn Send>;
+
 /// The times of a committed entry.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
@@ -153,10 +167,11 @@ pub trait StateMachine: Send + Sync {
 
     /// [`StateMachine::offer`] for any command.
     #[doc(hidden)]
-    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome> {
-        match command.clone().into_legacy() {
-            Ok(command) => self.offer(&command, now),
-            Err(error) => Some(Err(error).into()),
+    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Offer {
+        match command.clone().into_legacy().map(|command| self.offer(&command, now)) {
+            Ok(Some(outcome)) => Offer::Done(outcome),
+            Ok(None) => Offer::Propose(Box::new(())),
+            Err(error) => Offer::Done(Err(error).into()),
         }
     }
 

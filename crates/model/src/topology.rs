@@ -2,7 +2,7 @@
 //! queues and bindings.
 //!
 //! The topology is a deterministic state machine. It changes only through commands
-//! (`Topology::submit_command`, `Topology::commit_command`), and the same commands produce the same
+//! (`Topology::submit_command`, `Topology::execute_command`), and the same commands produce the same
 //! state.
 //!
 //! The transient topology (exclusive and non-durable queues, non-durable exchanges and their
@@ -30,6 +30,7 @@ pub mod queue_changes;
 mod queues;
 mod redeclares;
 mod rehearsal;
+mod reservations;
 #[doc(hidden)]
 pub mod route_test;
 mod rules;
@@ -69,6 +70,8 @@ pub use bounds::{Capacity, ClientBound, VHOST_BOUNDS};
 pub use exchanges::exchange_kind;
 #[doc(hidden)]
 pub use rehearsal::Rehearsal;
+#[doc(hidden)]
+pub use reservations::ReservedNames;
 pub use versions::{RouteDependencies, RouteVersions};
 pub use vhost::{Vhost, VhostInfo, VhostLimits};
 pub(crate) use vhosts::INTERNAL_USER;
@@ -115,7 +118,7 @@ pub struct Topology {
     queues: foldhash::HashMap<QueueId, Arc<QueueMeta>>,
     ids: QueueIds,
     n_exchanges: u64,
-    reservations: consensus::Reservations,
+    reservations: reservations::Reservations,
     routing_version: Arc<AtomicU64>,
     route_versions: Arc<RouteVersions>,
 }
@@ -185,7 +188,7 @@ impl Topology {
             owned: HashMap::new(),
             queues: foldhash::HashMap::default(),
             n_exchanges: 0,
-            reservations: consensus::Reservations::default(),
+            reservations: reservations::Reservations::default(),
             route_versions: Arc::new(RouteVersions::new(Arc::clone(&routing_version))),
             routing_version,
         }

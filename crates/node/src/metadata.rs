@@ -22,11 +22,12 @@ use leveret_cluster::metadata::{
 };
 use leveret_cluster::rare::Rare;
 use leveret_cluster::{
-    ApplyResult, DurableState, EntryTimes, LogCommand, MetadataEntry, SnapshotCommands,
+    ApplyResult, DurableState, EntryTimes, LogCommand, MetadataEntry, Offer, SnapshotCommands,
     StateMachine, StateSnapshot, TopologyOutcome,
 };
 use leveret_engine::command::Outcome;
 use leveret_engine::timeline::Note;
+use leveret_engine::topology::ReservedNames;
 use leveret_engine::{
     Applied, BindingSpec, BrokerError, Command, ConnectionId, Timestamp, Topology, TopologyCommand,
 };
@@ -84,52 +85,31 @@ enum CommandSource {
     Committed(NodeId),
 }
 
+/// Releases the names of a proposal when it is dropped.
+struct ProposalNames {
+    state: Weak<NodeState>,
+    names: ReservedNames,
+}
+
+impl Drop for ProposalNames {
+    fn drop(&mut self) {
+        if !self.names.is_empty()
+            && let Some(state) = self.state.upgrade()
+        {
+            state.topology().write().release_names(std::mem::take(&mut self.names));
+        }
+    }
+}
+
 impl StateMachine for MetadataApplier {
-    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome> {
-        if let Some(Command::Bind(spec)) = command.basic().map(Command::inner)
-            && let Err(error) = self.router.check_replay(spec)
-        {
-            return Some(Err(error).into());
+    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Offer {
+        match self.apply_or_reserve(command, now) {
+            Ok(outcome) => Offer::Done(outcome),
+            Err(names) => Offer::Propose(Box::new(ProposalNames {
+                state: Arc::downgrade(&self.state),
+                names,
+            })),
         }
-        if command.basic().is_some_and(|basic| !self.mirroring.admit(basic)) {
-            return Some(TopologyOutcome { outcome: Ok(Outcome::Done), next: Vec::new() });
-        }
-        let is_recent = |basic| self.recent.contains(basic);
-        // The write lock would stop the routing of all other connections.
-        let repeated = self.state.topology().read().repeated_outcome(command);
-        if let Some(outcome) = repeated
-            // rabbitmq: a repeated bind has an event
-            && !self.events.is_listened()
-            && !command.basic().is_some_and(is_recent)
-        {
-            return Some(TopologyOutcome { outcome: Ok(outcome), next: Vec::new() });
-        }
-        let mut follow_ups = Vec::new();
-        if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
-            // Other clients use the topology between the steps.
-            let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
-            let mut delete_some = || {
-                let outcome =
-                    self.change(command, CommandSource::Local, EntryTimes::at_once(now), step);
-                outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
-            };
-            if delete_some() {
-                self.state.run_blocking(&mut || while delete_some() {});
-            }
-        }
-        let mut outcome =
-            self.change(command, CommandSource::Local, EntryTimes::at_once(now), |topology| {
-                if let Some(basic) = command.basic()
-                    && self.mirroring.deletes_converting(basic, topology)
-                {
-                    return None;
-                }
-                let submitted = topology.submit_command(command).transpose()?;
-                let repeats = |basic| is_recent(basic) && topology.is_durable_change(basic);
-                (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)
-            })?;
-        outcome.next.append(&mut follow_ups);
-        Some(outcome)
     }
 
     fn apply_command(&self, command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult {
@@ -253,11 +233,17 @@ impl StateMachine for MetadataApplier {
     // The released methods, which Raft does not call.
 
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
-        self.offer_command(&TopologyCommand::from_legacy(command.clone()), now)
+        // `apply` finds the reserved names by their command.
+        self.apply_or_reserve(&TopologyCommand::from_legacy(command.clone()), now).ok()
     }
 
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        self.apply_command(&LogCommand::from_legacy(entry.clone()), from, EntryTimes::at_once(now))
+        let command = LogCommand::from_legacy(entry.clone());
+        let result = self.apply_command(&command, from, EntryTimes::at_once(now));
+        if let LogCommand::Topology(command) = &command {
+            self.state.topology().write().release_names(ReservedNames::of(command));
+        }
+        result
     }
 
     fn snapshot(&self) -> StateSnapshot {
@@ -357,6 +343,74 @@ impl MetadataApplier {
         self.mirroring.convert_due(now);
     }
 
+    /// Applies or rejects a command from this node.
+    ///
+    /// # Errors
+    /// If it has to go through Raft, with the names that are now reserved for it.
+    fn apply_or_reserve(
+        &self,
+        command: &TopologyCommand,
+        now: Timestamp,
+    ) -> Result<TopologyOutcome, ReservedNames> {
+        if let Some(Command::Bind(spec)) = command.basic().map(Command::inner)
+            && let Err(error) = self.router.check_replay(spec)
+        {
+            return Ok(Err(error).into());
+        }
+        if command.basic().is_some_and(|basic| !self.mirroring.admit(basic)) {
+            return Ok(TopologyOutcome { outcome: Ok(Outcome::Done), next: Vec::new() });
+        }
+        // The write lock would stop the routing of all other connections.
+        let repeated = self.state.topology().read().repeated_outcome(command);
+        if let Some(outcome) = repeated
+            // rabbitmq: a repeated bind has an event
+            && !self.events.is_listened()
+            && !command.basic().is_some_and(|basic| self.recent.contains(basic))
+        {
+            return Ok(TopologyOutcome { outcome: Ok(outcome), next: Vec::new() });
+        }
+        let mut follow_ups = Vec::new();
+        if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
+            // Other clients use the topology between the steps.
+            let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
+            let mut delete_some = || {
+                let outcome =
+                    self.change(command, CommandSource::Local, EntryTimes::at_once(now), step);
+                outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
+            };
+            if delete_some() {
+                self.state.run_blocking(&mut || while delete_some() {});
+            }
+        }
+        let mut names = ReservedNames::default();
+        let submit = |topology: &mut Topology| {
+            let submitted = self.submit(command, topology);
+            if submitted.is_none() {
+                names = topology.reserve_names(command);
+            }
+            submitted
+        };
+        let outcome = self.change(command, CommandSource::Local, EntryTimes::at_once(now), submit);
+        let mut outcome = outcome.ok_or(names)?;
+        outcome.next.append(&mut follow_ups);
+        Ok(outcome)
+    }
+
+    /// Submits a command to the topology. Returns `None` if it has to go through Raft.
+    fn submit(
+        &self,
+        command: &TopologyCommand,
+        topology: &mut Topology,
+    ) -> Option<Result<Applied, BrokerError>> {
+        let basic = command.basic();
+        if basic.is_some_and(|basic| self.mirroring.deletes_converting(basic, topology)) {
+            return None;
+        }
+        let submitted = topology.submit_command(command).transpose()?;
+        let repeats = |basic| self.recent.contains(basic) && topology.is_durable_change(basic);
+        (submitted.is_err() || !basic.is_some_and(repeats)).then_some(submitted)
+    }
+
     /// Applies a committed topology command.
     fn apply_topology(
         &self,
@@ -373,7 +427,7 @@ impl MetadataApplier {
         let mut auto_deleted = None;
         let mut converted = Vec::new();
         let outcome = self.change(command, CommandSource::Committed(from), times, |topology| {
-            let applied = topology.commit_command(command);
+            let applied = topology.execute_command(command);
             if let (Some(basic), Ok(applied)) = (basic, &applied) {
                 auto_deleted = applied.prematurely_deleted_exchange(basic);
                 if basic.mirrored().is_some() {

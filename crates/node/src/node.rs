@@ -14,7 +14,7 @@ use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{
     ApplyResult, ClusterCallback, DurableState, EntryTimes, Interest, LogCommand, MetadataEntry,
-    ProposalCallback, ProposalResult, SnapshotCommands, StateMachine, StateSnapshot,
+    Offer, ProposalCallback, ProposalResult, SnapshotCommands, StateMachine, StateSnapshot,
     TopologyOutcome,
 };
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
@@ -763,7 +763,7 @@ impl Node {
 
 impl StateMachine for Node {
     delegate! { applier:
-        fn offer_command(command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome>;
+        fn offer_command(command: &TopologyCommand, now: Timestamp) -> Offer;
         fn apply_command(command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult;
         fn durable_state() -> DurableState;
         fn durable_metadata() -> Metadata;

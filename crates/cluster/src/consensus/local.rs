@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_model::{BrokerError, Command, Timestamp, TopologyCommand};
 
 use super::{
-    ClusterCallback, ClusterCommandError, EntryTimes, LogCommand, MetaConsensus, ProposalCallback,
-    ProposalResult, StateMachine, TopologyOutcome,
+    ClusterCallback, ClusterCommandError, EntryTimes, LogCommand, MetaConsensus, Offer,
+    ProposalCallback, ProposalResult, StateMachine, TopologyOutcome,
 };
 use crate::ids::NodeId;
 use crate::metadata::ClusterCommand;
@@ -48,17 +48,13 @@ impl MetaConsensus for LocalConsensus {
         _done: ProposalCallback,
     ) -> Option<ProposalResult> {
         let Some(machine) = self.machine() else { return Some(Err(BrokerError::ShuttingDown)) };
-        let apply = |command: TopologyCommand| {
-            let offered = machine.offer_command(&command, now);
-            offered.unwrap_or_else(|| {
-                machine
-                    .apply_command(
-                        &LogCommand::Topology(command),
-                        STANDALONE_NODE,
-                        EntryTimes::at_once(now),
-                    )
-                    .into_topology()
-            })
+        let apply = |command: TopologyCommand| match machine.offer_command(&command, now) {
+            Offer::Done(outcome) => outcome,
+            Offer::Propose(_names) => {
+                let command = LogCommand::Topology(command);
+                let times = EntryTimes::at_once(now);
+                machine.apply_command(&command, STANDALONE_NODE, times).into_topology()
+            }
         };
         let TopologyOutcome { outcome, mut next } = apply(command);
         while let Some(command) = next.pop() {

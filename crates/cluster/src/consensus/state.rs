@@ -140,7 +140,7 @@ impl RaftState {
         command: &TopologyCommand,
     ) -> Result<(), SnapshotRefused> {
         let refused = |error: BrokerError| SnapshotRefused { number, reason: error.to_string() };
-        self.topology.commit_command(command).map_err(refused)?;
+        self.topology.execute_command(command).map_err(refused)?;
         Ok(())
     }
 
@@ -172,7 +172,7 @@ impl RaftState {
         if let Some(outcome) = self.metadata.outcome_if_late(command, from) {
             return outcome;
         }
-        let applied = self.topology.commit_command(command);
+        let applied = self.topology.execute_command(command);
         if let Ok(applied) = &applied {
             let mut changes = MetadataChanges::default();
             self.metadata.apply_topology_changes(&applied.changes, from, &mut changes);

@@ -29,8 +29,8 @@ use crate::exchange::rules;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::is_owned;
 use crate::time::Timestamp;
-use crate::topology::Topology;
 use crate::topology::parameters::{PATTERN, is_policy};
+use crate::topology::{ReservedNames, Topology};
 use std::sync::Arc;
 
 impl TopologyCommand {
@@ -186,7 +186,13 @@ impl Topology {
         command: &Command,
         _now: Timestamp,
     ) -> Result<Option<Applied>, BrokerError> {
-        self.submit_command(&TopologyCommand::from_legacy(command.clone()))
+        let command = TopologyCommand::from_legacy(command.clone());
+        let applied = self.submit_command(&command)?;
+        if applied.is_none() {
+            // `apply_committed` finds the names by their command.
+            drop(self.reserve_names(&command));
+        }
+        Ok(applied)
     }
 
     /// Applies a committed command atomically.
@@ -198,7 +204,9 @@ impl Topology {
         command: &Command,
         _now: Timestamp,
     ) -> Result<Applied, BrokerError> {
-        self.commit_command(&TopologyCommand::from_legacy(command.clone()))
+        let command = TopologyCommand::from_legacy(command.clone());
+        self.release_names(ReservedNames::of(&command));
+        self.execute_command(&command)
     }
 
     /// Submits a command and commits it immediately, for a topology without a Raft log.

@@ -10,6 +10,7 @@
 //! [`Topology::submit_command`] therefore makes all such checks before the command is proposed.
 
 use super::parameters::{PATTERN, POLICY, is_policy};
+use super::reservations::ReservationKind;
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::compare_flag;
@@ -24,111 +25,13 @@ use crate::policy::federation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The names reserved by proposed but uncommitted commands, each with a count. They are local to
-/// this node and not part of snapshots.
-#[derive(Debug, Default)]
-pub(super) struct Reservations(BTreeMap<Reservation, u32>);
-
-/// A name that an uncommitted command will create or delete.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Reservation {
-    kind: ReservationKind,
-    vhost: Arc<str>,
-    name: Arc<str>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ReservationKind {
-    /// A durable queue with this name is being declared.
-    Queue,
-    /// A mirrored non-durable queue with this name is being declared.
-    MirroredQueue,
-    /// A durable exchange with this name is being declared.
-    Exchange,
-    /// An unused exchange with this name is being deleted.
-    UnusedExchange,
-}
-
-impl Reservations {
-    pub(super) fn begin(&mut self, command: &Command) {
-        if let Some(reservation) = Reservation::of(command) {
-            *self.0.entry(reservation).or_insert(0) += 1;
-        }
-    }
-
-    pub(super) fn end(&mut self, command: &Command) {
-        // The usual case on a Raft follower and during log replay.
-        if self.0.is_empty() {
-            return;
-        }
-        let Some(reservation) = Reservation::of(command) else { return };
-        if let Some(n) = self.0.get_mut(&reservation) {
-            *n -= 1;
-            if *n == 0 {
-                self.0.remove(&reservation);
-            }
-        }
-    }
-
-    fn has(&self, kind: ReservationKind, vhost: &Arc<str>, name: &Arc<str>) -> bool {
-        !self.0.is_empty()
-            && self.0.contains_key(&Reservation { kind, vhost: vhost.clone(), name: name.clone() })
-    }
-
-    /// Returns whether a mirrored non-durable queue of the same name is being declared.
-    pub(super) fn has_mirrored(&self, declare: &QueueDeclare) -> bool {
-        self.has(ReservationKind::MirroredQueue, &declare.vhost, &declare.name)
-    }
-
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Counts the durable queues being declared, in one vhost or in all.
-    pub(super) fn queues(&self, vhost: Option<&Vhost>) -> u64 {
-        let is_in = |reservation: &&Reservation| {
-            matches!(reservation.kind, ReservationKind::Queue | ReservationKind::MirroredQueue)
-                && vhost.is_none_or(|vhost| *vhost.name() == reservation.vhost)
-        };
-        self.0.keys().filter(is_in).count() as u64
-    }
-
-    /// Counts the durable exchanges being declared.
-    fn exchanges(&self) -> u64 {
-        self.0.keys().filter(|reservation| reservation.kind == ReservationKind::Exchange).count()
-            as u64
-    }
-}
-
-impl Reservation {
-    fn of(command: &Command) -> Option<Self> {
-        let (kind, vhost, name) = match command {
-            Command::DeclareQueue(declare) if !declare.effective_durable() => {
-                (ReservationKind::MirroredQueue, &declare.vhost, &declare.name)
-            }
-            Command::DeclareQueue(declare) => {
-                (ReservationKind::Queue, &declare.vhost, &declare.name)
-            }
-            Command::DeclareExchange(declare) => {
-                (ReservationKind::Exchange, &declare.vhost, &declare.name)
-            }
-            Command::DeleteExchange { vhost, name, if_unused: true }
-            | Command::CollectExchange { vhost, name } => {
-                (ReservationKind::UnusedExchange, vhost, name)
-            }
-            _ => return None,
-        };
-        Some(Self { kind, vhost: vhost.clone(), name: name.clone() })
-    }
-}
-
 impl Topology {
     /// Submits a command that originates on this node.
     ///
     /// Returns `Some` if the command was transient or changed nothing, and has been applied.
-    /// Returns `None` if it changes the durable topology: the caller proposes it to Raft, and calls
-    /// [`Topology::commit_command`] once it is committed.
+    /// Returns `None` if it changes the durable topology: the caller reserves its names
+    /// ([`Topology::reserve_names`]), proposes it to Raft, and calls [`Topology::execute_command`]
+    /// once it is committed.
     ///
     /// # Errors
     /// Any error that RabbitMQ would return, except for permissions, which the caller checks
@@ -193,34 +96,15 @@ impl Topology {
             self.admit_transient(command)?;
             return self.execute_basic(command, dialects).map(Some);
         };
-        match no_op_outcome {
-            Some(outcome) => Ok(Some(Applied { outcome, changes: Vec::new() })),
-            None => {
-                self.reservations.begin(command);
-                Ok(None)
-            }
-        }
+        Ok(no_op_outcome.map(|outcome| Applied { outcome, changes: Vec::new() }))
     }
 
-    /// Applies a committed command atomically. No command depends on the time.
+    /// Executes a command atomically and without admission checks, such as one from the Raft log,
+    /// a peer or a snapshot. No command depends on the time.
     ///
     /// # Errors
-    /// If earlier commands have made this one invalid. The topology is then unchanged.
-    #[doc(hidden)]
-    pub fn commit_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
-        if let Some(basic) = command.basic() {
-            self.reservations.end(basic.inner());
-        }
-        if let Some(creation) = command.creation() {
-            creation.commands.iter().for_each(|part| self.reservations.end(part));
-        }
-        self.execute_command(command)
-    }
-
-    /// Executes a command without admission checks, such as one from a peer or a snapshot.
-    ///
-    /// # Errors
-    /// If the command conflicts with the local state, for example because the name is taken.
+    /// If the command conflicts with the local state, for example because the name is taken. The
+    /// topology is then unchanged.
     #[doc(hidden)]
     pub fn execute_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
         let mut changes = Changes::default();
@@ -270,13 +154,13 @@ impl Topology {
     pub fn apply_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
         let mut applied = match self.submit_command(command)? {
             Some(applied) => applied,
-            None => self.commit_command(command)?,
+            None => self.execute_command(command)?,
         };
         let mut at = 0;
         while let Some(change) = applied.changes.get(at) {
             at += 1;
             let Some(next) = change.follow_up_command() else { continue };
-            applied.changes.extend(self.commit_command(&next.into())?.changes);
+            applied.changes.extend(self.execute_command(&next.into())?.changes);
         }
         applied.changes.retain(|change| change.follow_up_command().is_none());
         Ok(applied)
@@ -309,15 +193,6 @@ impl Topology {
             Command::Bind(spec) | Command::Unbind(spec) => self.has_durable_ends(spec),
             _ => true,
         }
-    }
-
-    /// Returns whether a declare that this node has proposed is about to take a queue name.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_queue_reserved(&self, vhost: &Arc<str>, name: &Arc<str>) -> bool {
-        let kinds = [ReservationKind::Queue, ReservationKind::MirroredQueue];
-        kinds.into_iter().any(|kind| self.reservations.has(kind, vhost, name))
-            && !self.queue(vhost, name).is_some_and(|it| self.is_committed(it.id))
     }
 
     /// Runs the admission checks of a transient command.
@@ -393,7 +268,7 @@ impl Topology {
             return Ok(Some(Outcome::ExchangeDeclared { created: false }));
         }
         match self.config.limits.exchanges {
-            Some(limit) if self.n_exchanges + self.reservations.exchanges() >= limit => {
+            Some(limit) if self.n_exchanges + self.n_proposed_exchanges() >= limit => {
                 Err(BrokerError::ExchangeLimit { name: declare.name.clone(), limit })
             }
             _ => Ok(None),

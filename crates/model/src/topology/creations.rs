@@ -13,8 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Topology {
-    /// Checks a creation before it is proposed, and reserves its names. Returns the result if one
-    /// is taken already.
+    /// Checks a creation before it is proposed. Returns the result if a name is taken already.
     pub(super) fn admit_creation(
         &mut self,
         creation: &Creation,
@@ -25,22 +24,19 @@ impl Topology {
             return Ok(Some(Applied { outcome, changes: Vec::new() }));
         }
         let mut n_bindings = 0;
-        for (at, command) in creation.commands.iter().enumerate() {
-            let admitted = match command {
-                Command::Bind(spec) => {
-                    n_bindings += 1;
-                    self.check_binding_limits(spec, n_bindings - 1)
-                }
-                declare => self.admit(declare, Dialect::ALL_ASCII).map(drop),
-            };
-            if let Err(error) = admitted {
-                creation.commands[..at].iter().for_each(|earlier| self.reservations.end(earlier));
-                return Err(error);
+        let mut reserved = Vec::new();
+        let admitted = creation.commands.iter().try_for_each(|command| {
+            if let Command::Bind(spec) = command {
+                n_bindings += 1;
+                return self.check_binding_limits(spec, n_bindings - 1);
             }
-            // The limits count the reserved names.
-            self.reservations.begin(command);
-        }
-        Ok(None)
+            self.admit(command, Dialect::ALL_ASCII)?;
+            // The limits of the later parts count this one.
+            reserved.push(self.reserve_names(&command.clone().into()));
+            Ok(())
+        });
+        reserved.into_iter().for_each(|names| self.release_names(names));
+        admitted.map(|()| None)
     }
 
     /// Applies a committed creation.

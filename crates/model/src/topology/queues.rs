@@ -261,14 +261,14 @@ impl Topology {
     /// Checks that the queue limits allow one more queue, counting uncommitted declares.
     pub(super) fn check_queue_limits(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
         let vhost = self.require_vhost(&declare.vhost)?;
-        let here = vhost.queues.len() as u64 + self.reservations.queues(Some(vhost));
-        let all = self.n_queues() + self.reservations.queues(None);
+        let here = || vhost.queues.len() as u64 + self.n_proposed_queues(Some(vhost));
+        let all = || self.n_queues() + self.n_proposed_queues(None);
         match (vhost.limits.queues, self.config.limits.queues) {
             _ if is_internal(&declare.name) => Ok(()),
-            (Some(limit), _) if is_limit_reached(limit, here, std::iter::once(vhost)) => {
+            (Some(limit), _) if is_limit_reached(limit, here(), std::iter::once(vhost)) => {
                 Err(BrokerError::VhostQueueLimit { queue: declare.resource(), limit })
             }
-            (_, Some(limit)) if is_limit_reached(limit, all, self.vhosts()) => {
+            (_, Some(limit)) if is_limit_reached(limit, all(), self.vhosts()) => {
                 Err(BrokerError::QueueLimit { name: declare.name.clone(), limit })
             }
             _ => Ok(()),

@@ -7,7 +7,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
     ApplyResult, ClusterCallback, ClusterCommandError, EntryTimes, Interest, LogCommand,
-    MetaConsensus, ProposalCallback, ProposalResult, RaftState, StateMachine,
+    MetaConsensus, NameGuard, Offer, ProposalCallback, ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
@@ -17,8 +17,21 @@ use parking_lot::Mutex;
 
 /// The callback that receives a proposal's outcome.
 pub(super) enum Waiting {
-    Topology(ProposalCallback),
+    Topology(ProposalCallback, NameGuard),
     Cluster(ClusterCallback),
+}
+
+impl Waiting {
+    fn fail(self, reason: &'static str) {
+        let error = BrokerError::Unsettled(reason.into());
+        match self {
+            Self::Topology(done, names) => {
+                drop(names);
+                done(Err(error));
+            }
+            Self::Cluster(done) => done(Err(ClusterCommandError::NotAgreed(error))),
+        }
+    }
 }
 
 /// An entry that a node has proposed.
@@ -36,8 +49,7 @@ impl Proposal {
         if self.interest.as_ref().is_none_or(|is_wanted| is_wanted(now)) {
             return Some(self);
         }
-        let Some(Waiting::Topology(done)) = self.waiting else { panic!("it has no client") };
-        done(Err(BrokerError::Unsettled("withdrawn".into())));
+        self.waiting.expect("it has a client").fail("withdrawn");
         None
     }
 }
@@ -119,7 +131,7 @@ impl SimLog {
         let state = self.state.durable_state();
         let mut topology = topology();
         for command in &state.commands {
-            let _ = topology.commit_command(command);
+            let _ = topology.execute_command(command);
         }
         (topology, state.metadata)
     }
@@ -169,12 +181,13 @@ impl SimConsensus {
                         self.enqueue(LogCommand::Topology(command.into()), committed.at, None);
                     }
                 }
-                match waiting {
-                    Some(Waiting::Topology(done)) if holds => {
-                        self.held.lock().push((index, done, applied.outcome))
+                if let Some(Waiting::Topology(done, names)) = waiting {
+                    drop(names);
+                    if holds {
+                        self.held.lock().push((index, done, applied.outcome));
+                    } else {
+                        done(applied.outcome);
                     }
-                    Some(Waiting::Topology(done)) => done(applied.outcome),
-                    _ => {}
                 }
             }
             (ApplyResult::Cluster(reply), Some(Waiting::Cluster(done))) => {
@@ -198,14 +211,8 @@ impl SimConsensus {
 
     /// Fails the proposals whose entries a snapshot has replaced. Their outcome is unknown.
     pub(super) fn fail_waiting(&self) {
-        let error = || BrokerError::Unsettled("replaced by a snapshot".into());
         let waiting = std::mem::take(&mut *self.waiting.lock());
-        for waiting in waiting.into_values() {
-            match waiting {
-                Waiting::Topology(done) => done(Err(error())),
-                Waiting::Cluster(done) => done(Err(ClusterCommandError::NotAgreed(error()))),
-            }
-        }
+        waiting.into_values().for_each(|waiting| waiting.fail("replaced by a snapshot"));
     }
 }
 
@@ -242,15 +249,18 @@ impl MetaConsensus for SimConsensus {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
-        let Some(applied) = machine.offer_command(&command, now) else {
-            self.proposals.lock().push(Proposal {
-                entry: LogCommand::Topology(command),
-                from: self.node,
-                at: now,
-                waiting: Some(Waiting::Topology(done)),
-                interest,
-            });
-            return None;
+        let applied = match machine.offer_command(&command, now) {
+            Offer::Done(applied) => applied,
+            Offer::Propose(names) => {
+                self.proposals.lock().push(Proposal {
+                    entry: LogCommand::Topology(command),
+                    from: self.node,
+                    at: now,
+                    waiting: Some(Waiting::Topology(done, names)),
+                    interest,
+                });
+                return None;
+            }
         };
         for command in applied.next {
             let _ = self.propose(command, now, Box::new(|_| {}));

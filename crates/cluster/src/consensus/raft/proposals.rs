@@ -22,8 +22,8 @@ use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::consensus::state::{ApplyResult, LogCommand};
 use crate::consensus::{
-    ClusterCallback, ClusterCommandError, Interest, ProposalCallback, ProposalResult, StateMachine,
-    TopologyOutcome,
+    ClusterCallback, ClusterCommandError, Interest, NameGuard, Offer, ProposalCallback,
+    ProposalResult, StateMachine, TopologyOutcome,
 };
 use crate::ids::NodeId;
 use crate::legacy::raft::StoredChange;
@@ -97,23 +97,31 @@ impl Prepared {
 
 /// The callback of a queued proposal.
 enum Waiter {
-    Topology(ProposalCallback),
+    Topology(ProposalCallback, NameGuard),
     Cluster(ClusterCallback),
 }
 
 impl Waiter {
     fn refuse(self, error: BrokerError) {
         match self {
-            Self::Topology(done) => done(Err(error)),
+            Self::Topology(done, names) => {
+                drop(names);
+                done(Err(error));
+            }
             Self::Cluster(done) => done(Err(ClusterCommandError::NotAgreed(error))),
         }
     }
 }
 
 impl Pending {
-    fn new(command: TopologyCommand, at: Timestamp, done: ProposalCallback) -> Self {
+    fn new(
+        command: TopologyCommand,
+        at: Timestamp,
+        done: ProposalCallback,
+        names: NameGuard,
+    ) -> Self {
         let command = LogCommand::Topology(command);
-        Self { command, at, waiter: Waiter::Topology(done), interest: None }
+        Self { command, at, waiter: Waiter::Topology(done, names), interest: None }
     }
 }
 
@@ -128,13 +136,13 @@ impl Proposals {
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
         match machine.offer_command(&command, now) {
-            Some(TopologyOutcome { outcome, next }) if next.is_empty() => Some(outcome),
-            Some(applied) => {
+            Offer::Done(TopologyOutcome { outcome, next }) if next.is_empty() => Some(outcome),
+            Offer::Done(applied) => {
                 self.finish(Some(machine), applied, now, done);
                 None
             }
-            None => {
-                self.push(Pending { interest, ..Pending::new(command, now, done) });
+            Offer::Propose(names) => {
+                self.push(Pending { interest, ..Pending::new(command, now, done, names) });
                 None
             }
         }
@@ -174,17 +182,20 @@ impl Proposals {
     ) {
         let TopologyOutcome { outcome, mut next } = applied;
         while let (Some(machine), Some(command)) = (machine, next.pop().map(Into::into)) {
-            if let Some(applied) = machine.offer_command(&command, now) {
-                next.extend(applied.next);
-                continue;
-            }
+            let names = match machine.offer_command(&command, now) {
+                Offer::Done(applied) => {
+                    next.extend(applied.next);
+                    continue;
+                }
+                Offer::Propose(names) => names,
+            };
             let this = Arc::clone(self);
             let machine = Arc::downgrade(machine);
             let then = Box::new(move |_: ProposalResult| {
                 let machine = machine.upgrade();
                 this.finish(machine.as_ref(), TopologyOutcome { outcome, next }, now, done);
             });
-            self.push(Pending::new(command, now, then));
+            self.push(Pending::new(command, now, then, names));
             return;
         }
         done(outcome);
@@ -360,11 +371,13 @@ impl Proposals {
                     results.into_iter().zip(open.drain(..n))
                 {
                     match waiter {
-                        Waiter::Topology(done) if !entry.change.is_visible() => {
-                            done(result.into_topology().outcome);
-                        }
-                        Waiter::Topology(done) => {
-                            completed.push((result.into_topology(), entry.at, done));
+                        Waiter::Topology(done, names) => {
+                            drop(names);
+                            if entry.change.is_visible() {
+                                completed.push((result.into_topology(), entry.at, done));
+                            } else {
+                                done(result.into_topology().outcome);
+                            }
                         }
                         Waiter::Cluster(done) => done(result.into_cluster()),
                     }

@@ -1,7 +1,7 @@
 //! Tests that the durable topology depends only on committed commands.
 
 use super::*;
-use crate::command::ApplyTo;
+use crate::command::{ApplyTo, TopologyCommand};
 use crate::limits::TopologyLimits;
 use proptest::prelude::*;
 use std::collections::VecDeque;
@@ -125,6 +125,22 @@ fn no_op_commands_are_not_proposed() {
         node.propose(Command::Unbind(to_queue("amq.direct", "d", "other"))).unwrap().unwrap();
     assert_eq!(none.outcome, Outcome::Unbound { existed: false });
     assert_eq!((node.uncommitted.len(), node.log.len()), (0, before));
+}
+
+#[test]
+fn reservation_lasts_as_long_as_its_own_proposal() {
+    let mut topology = node().topology;
+    topology.config.limits.queues = Some(2);
+    let declare = |queue| TopologyCommand::from(Command::DeclareQueue(queue));
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
+    let names = topology.reserve_names(&declare(queue("q")));
+    // Another node's declare comes first, and the limit counts the name once.
+    topology.execute_command(&declare(queue("q"))).unwrap();
+    assert!(topology.submit_command(&declare(queue("other"))).is_ok());
+    topology.execute_command(&delete.into()).unwrap();
+    assert!(topology.submit_command(&declare(transient_queue("q"))).is_err());
+    topology.release_names(names);
+    assert!(topology.submit_command(&declare(transient_queue("q"))).is_ok());
 }
 
 #[test]

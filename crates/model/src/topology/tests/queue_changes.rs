@@ -188,9 +188,9 @@ fn change_is_refused_if_another_command_came_first() {
     let late = TopologyCommand::from(late);
     topology.exchanges(&[("local", "x-local-random")]);
     topology.bind_all(&[to_queue("local", "q", "")]);
-    assert!(topology.commit_command(&late).unwrap_err().explain().contains("exchange 'local'"));
+    assert!(topology.execute_command(&late).unwrap_err().explain().contains("exchange 'local'"));
     change(&mut topology, &[(TTL, 1.into())]);
-    assert!(topology.commit_command(&late).unwrap_err().explain().contains("came first"));
+    assert!(topology.execute_command(&late).unwrap_err().explain().contains("came first"));
 }
 
 #[test]
@@ -237,5 +237,5 @@ fn relaxed_check_accepts_a_classic_declare_of_a_quorum_queue() {
     assert!(topology.examine_queue_declare(&classic).is_ok());
     assert!(topology.examine_queue_declare(&declared(&[(TTL, 6.into())])).is_err());
     let strict = topology.strict_declare(&Command::DeclareQueue(classic)).unwrap();
-    assert!(topology.commit_command(&strict.into()).unwrap().changes.is_empty());
+    assert!(topology.execute_command(&strict.into()).unwrap().changes.is_empty());
 }

@@ -44,14 +44,20 @@ fn declare_is_not_answered_while_another_node_proposes_the_same_name() {
 }
 
 #[test]
-fn lost_proposal_delays_a_declare_of_its_name_for_five_seconds() {
-    let mut world = ready(World::new(3, 1));
-    let lost = Command::DeclareQueue(durable_queue("q"));
-    let reserved = world.node(1).unwrap().state().topology().write().submit_command(&lost.into());
-    assert!(matches!(reserved, Ok(None)));
-    let began_at = world.now;
-    declare(&mut world, 2, transient_queue("q"));
-    assert!((4_000..6_000).contains(&(world.now - began_at)));
+fn failed_proposal_frees_its_name() {
+    for on in [1, 2] {
+        let mut world = ready(World::new(3, 1));
+        world.set_raft_partitioned(1, true);
+        let command = Command::DeclareQueue(durable_queue("q")).into();
+        let done = Box::new(|outcome: Result<_, _>| assert!(outcome.is_err()));
+        let unwanted = Box::new(|_| false);
+        world.node(1).unwrap().propose_and_ack(command, Some(unwanted), world.time(), done);
+        world.run_for(200);
+        world.set_raft_partitioned(1, false);
+        let began_at = world.now;
+        assert!(declare(&mut world, on, transient_queue("q")).is_transient());
+        assert!(world.now - began_at < 1_000);
+    }
 }
 
 /// Declares a non-durable queue, and waits until the other nodes have applied a Raft entry.

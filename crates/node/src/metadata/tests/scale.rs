@@ -54,7 +54,7 @@ impl Subscribed {
     /// Applies a transient command without waiting for the peers.
     fn offer(&mut self, on: usize, command: Command) {
         let node = self.world.node(on).unwrap();
-        node.offer_command(&command.into(), self.world.time()).expect("a transient command");
+        node.offer(&command, self.world.time()).expect("a transient command");
         self.world.pump();
     }
 

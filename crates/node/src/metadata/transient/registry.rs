@@ -73,8 +73,7 @@ pub(crate) struct Registry {
     /// The names that several queues claim.
     contested: BTreeSet<Key>,
     /// The claimed names that this node is about to take through Raft, which beats every claim.
-    /// Each has the number of lease renewals for which the claims still wait.
-    reserved: BTreeMap<Key, u32>,
+    reserved: BTreeSet<Key>,
     deleted_exchanges: Deletions<Key>,
     deleted_vhosts: Deletions<Arc<str>>,
     /// Entries received at feature level 0 that have no log position yet, with their arrival times.

@@ -38,10 +38,10 @@ fn second_of_two_racing_creations_of_a_name_has_no_effect() {
         bus.creation(&|planner| planner.create_queue("orders", &default)),
         bus.creation(&|planner| planner.create_topic("ORDERS", &default)),
     ];
-    bus.0.commit_command(&queue).unwrap();
+    bus.0.execute_command(&queue).unwrap();
     let before = bus.0.snapshot();
     for other in others {
-        assert_eq!(bus.0.commit_command(&other).unwrap().outcome, Outcome::Put { created: false });
+        assert_eq!(bus.0.execute_command(&other).unwrap().outcome, Outcome::Put { created: false });
         assert_eq!(bus.0.snapshot(), before);
     }
 }
@@ -51,7 +51,7 @@ fn subscription_of_a_topic_that_is_deleted_meanwhile_leaves_no_queue() {
     let (mut bus, default) = (Bus::with_entities(), Description::default());
     let command = bus.creation(&|planner| planner.create_subscription("t", "new", &default, &[]));
     bus.run(&|planner| planner.delete_topic("t"));
-    assert!(matches!(bus.0.commit_command(&command), Err(BrokerError::NotFound(_))));
+    assert!(matches!(bus.0.execute_command(&command), Err(BrokerError::NotFound(_))));
     assert_eq!(bus.vhost().n_queues(), 2);
 }
 

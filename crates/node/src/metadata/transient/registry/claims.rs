@@ -15,10 +15,6 @@ use super::key::Key;
 use super::{Registry, queue_id, tags};
 use crate::state::is_created_by;
 
-/// The most lease renewals for which a claim waits for a proposal. Each shows that this node
-/// reaches Raft, and the reservation of a proposal that has failed does not end.
-const RESERVED_RENEWALS_MAX: u32 = 10;
-
 impl Registry {
     /// Returns whether a queue of `origin` is missing from the routing table because another has
     /// its name. That one may be deleted already, so `origin` cannot be assumed to give way.
@@ -65,21 +61,18 @@ impl Registry {
 
     /// Returns whether a claim waits for the outcome of this node's proposal.
     pub(crate) fn has_reserved(&self) -> bool {
-        self.reserved.values().any(|n_left| *n_left > 0)
+        !self.reserved.is_empty()
     }
 
-    /// Counts a lease renewal for those claims, and marks their names as dirty.
+    /// Marks the names of those claims as dirty, because a proposal that fails changes nothing.
     pub(crate) fn review_reserved(&mut self) {
-        for (key, n_left) in &mut self.reserved {
-            *n_left = n_left.saturating_sub(1);
-            self.set.dirty.insert(key.clone());
-        }
+        self.set.dirty.extend(self.reserved.iter().cloned());
     }
 
     /// Records whether several queues claim a name, including one that `is_reserved` for Raft.
     pub(super) fn note_contest(&mut self, key: &Key, is_reserved: bool) {
         if is_reserved && self.claims(key).next().is_some() {
-            self.reserved.entry(key.clone()).or_insert(RESERVED_RENEWALS_MAX);
+            self.reserved.insert(key.clone());
         } else {
             self.reserved.remove(key);
         }
@@ -91,7 +84,7 @@ impl Registry {
     }
 
     fn losers(&self, key: &Key) -> impl Iterator<Item = QueueId> + use<'_> {
-        let is_reserved = self.reserved.get(key).is_some_and(|n_left| *n_left > 0);
+        let is_reserved = self.reserved.contains(key);
         let winner = if is_reserved { None } else { self.winner(key).and_then(|it| it.id) };
         self.claims(key).filter_map(|(_, declare)| declare.id).filter(move |id| Some(*id) != winner)
     }
