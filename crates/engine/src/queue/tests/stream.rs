@@ -401,6 +401,18 @@ fn paged_out_stream_is_read_a_few_chunks_at_a_time() {
 }
 
 #[test]
+fn reader_at_the_end_keeps_no_block_in_memory() {
+    let mut bench = Bench::new(PLAIN);
+    bench.consume(1, 100, StreamOffset::First);
+    let large = Draft { id: 0, len: 300_000, ..Draft::default() };
+    bench.queue.publish(batch(&[large]), bench.now, &mut bench.fx);
+    bench.sync();
+    assert_eq!(bench.take(1), same(0..1));
+    bench.page_out_all();
+    assert_eq!(bench.queue.log().block_memory(), 0);
+}
+
+#[test]
 fn replayed_blocks_leave_memory_unless_the_stream_has_another_reader() {
     for n_readers in [1, 2] {
         let mut bench = Bench::new(PLAIN);

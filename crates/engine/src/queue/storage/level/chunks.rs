@@ -275,10 +275,11 @@ impl Level {
         self.slots.get_mut(at)
     }
 
-    /// Returns the slots starting with the one that holds `position`.
+    /// Returns the slots starting with the one that holds or follows `position`, or none if it
+    /// precedes them all.
     pub(in crate::queue) fn slots_from(&self, position: u64) -> impl Iterator<Item = &Slot> {
         let from = self.slot_index(position).unwrap_or(self.slots.len());
-        self.slots.range(from..)
+        self.slots.range(from..).skip_while(move |slot| slot.end() <= position)
     }
 
     /// Returns the live slots that overlap `range`.
