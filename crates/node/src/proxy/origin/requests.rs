@@ -118,6 +118,9 @@ impl Requester {
         // An interruption is counted before the next lease is set, so read the lease first.
         let has_lease = self.state.has_lease(turn.now);
         for number in open {
+            if self.open_requests.drop_if_unwanted(number, &self.peers) {
+                continue;
+            }
             let fence = self.open_requests.fence(number);
             if let Some(fence) = &fence
                 && let Err(error) = fence.check(&self.state, turn.now)

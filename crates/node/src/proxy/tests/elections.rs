@@ -4,8 +4,9 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{BrokerError, Command, ConsumerId, QueueId};
+use leveret_engine::{BrokerError, Command, ConsumerId, HandOver, QueueId};
 use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::testing::{Client, World, bodies, durable};
 
@@ -66,6 +67,23 @@ fn postponed_consumer_is_refused_if_the_roll_call_ends_in_an_auto_delete() {
     assert!(world.metadata().queue(queue).is_none());
     let answer = second.answer();
     assert!(matches!(answer, Answer::Consuming(Err(BrokerError::NotFound(_)))), "{answer:?}");
+}
+
+#[test]
+fn postponed_consumer_does_not_start_after_its_channel_has_closed() {
+    let n_consumers_at = |elected| {
+        let (mut world, queue) = mirrored(durable("q"));
+        world.stall(0, elected, 500);
+        world.move_leader(queue, elected);
+        run(&mut world, 150);
+        let (mut client, consumer) = consume(&mut world, queue);
+        assert!(!client.has_response());
+        client.request(Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled });
+        run(&mut world, 2_000);
+        let cell = world.node(elected).unwrap().state().queues().get(queue).unwrap();
+        cell.queue.lock().counts().consumers
+    };
+    assert_eq!([1, 2].map(n_consumers_at), [0, 0]);
 }
 
 #[test]

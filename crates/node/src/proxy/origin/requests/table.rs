@@ -190,6 +190,16 @@ impl RequestTable {
         self.inner.lock().remove(number)
     }
 
+    /// Drops a request if it would start a consumer that has ended, and returns whether it has.
+    pub(super) fn drop_if_unwanted(&self, number: u64, peers: &Peers) -> bool {
+        let mut inner = self.inner.lock();
+        let is_unwanted = match inner.open.get(&number).map(|open| &open.request.kind) {
+            Some(RequestKind::Consume { consumer, .. }) => !consumer.must_resume(peers),
+            _ => false,
+        };
+        is_unwanted && inner.remove(number).is_some()
+    }
+
     /// Returns the fence of a request that could undo later work.
     pub(super) fn fence(&self, number: u64) -> Option<RequestFence> {
         self.inner.lock().open.get(&number)?.fence.clone()
