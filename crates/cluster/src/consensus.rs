@@ -8,6 +8,7 @@ mod state;
 
 use std::sync::Weak;
 
+use leveret_model::topology::ReservedNames;
 use leveret_model::{Applied, BrokerError, Change, Command, Outcome, Timestamp, TopologyCommand};
 
 use crate::ids::NodeId;
@@ -95,14 +96,10 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
 pub enum Offer {
     /// The command was rejected, or it was transient and has been applied.
     Done(TopologyOutcome),
-    /// The command has to go through Raft.
-    Propose(NameGuard),
+    /// The command has to go through Raft. The consensus drops its names as soon as it has been
+    /// applied or has failed, and before it reports that.
+    Propose(ReservedNames),
 }
-
-/// Keeps the names of a proposal reserved. The consensus drops it as soon as the proposal has been
-/// applied or has failed, and before it reports that.
-#[doc(hidden)]
-pub type NameGuard = Box<dyn Send>;
 
 /// The times of a committed entry.
 #[doc(hidden)]
@@ -170,7 +167,7 @@ pub trait StateMachine: Send + Sync {
     fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Offer {
         match command.clone().into_legacy().map(|command| self.offer(&command, now)) {
             Ok(Some(outcome)) => Offer::Done(outcome),
-            Ok(None) => Offer::Propose(Box::new(())),
+            Ok(None) => Offer::Propose(ReservedNames::default()),
             Err(error) => Offer::Done(Err(error).into()),
         }
     }

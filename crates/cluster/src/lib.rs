@@ -53,7 +53,7 @@ pub use consensus::{
 };
 #[doc(hidden)]
 pub use consensus::{
-    DurableState, EntryTimes, Interest, LogCommand, NameGuard, Offer, SnapshotCommands,
-    command_bytes, trim_salvaged_log,
+    DurableState, EntryTimes, Interest, LogCommand, Offer, SnapshotCommands, command_bytes,
+    trim_salvaged_log,
 };
 pub use renamed::root::*;

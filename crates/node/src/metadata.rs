@@ -85,31 +85,50 @@ enum CommandSource {
     Committed(NodeId),
 }
 
-/// Releases the names of a proposal when it is dropped.
-struct ProposalNames {
-    state: Weak<NodeState>,
-    names: ReservedNames,
-}
-
-impl Drop for ProposalNames {
-    fn drop(&mut self) {
-        if !self.names.is_empty()
-            && let Some(state) = self.state.upgrade()
-        {
-            state.topology().write().release_names(std::mem::take(&mut self.names));
-        }
-    }
-}
-
 impl StateMachine for MetadataApplier {
     fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Offer {
-        match self.apply_or_reserve(command, now) {
-            Ok(outcome) => Offer::Done(outcome),
-            Err(names) => Offer::Propose(Box::new(ProposalNames {
-                state: Arc::downgrade(&self.state),
-                names,
-            })),
+        if let Some(Command::Bind(spec)) = command.basic().map(Command::inner)
+            && let Err(error) = self.router.check_replay(spec)
+        {
+            return Offer::Done(Err(error).into());
         }
+        if command.basic().is_some_and(|basic| !self.mirroring.admit(basic)) {
+            return Offer::Done(TopologyOutcome { outcome: Ok(Outcome::Done), next: Vec::new() });
+        }
+        // The write lock would stop the routing of all other connections.
+        let repeated = self.state.topology().read().repeated_outcome(command);
+        if let Some(outcome) = repeated
+            // rabbitmq: a repeated bind has an event
+            && !self.events.is_listened()
+            && !command.basic().is_some_and(|basic| self.recent.contains(basic))
+        {
+            return Offer::Done(TopologyOutcome { outcome: Ok(outcome), next: Vec::new() });
+        }
+        let mut follow_ups = Vec::new();
+        if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
+            // Other clients use the topology between the steps.
+            let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
+            let mut delete_some = || {
+                let outcome =
+                    self.change(command, CommandSource::Local, EntryTimes::at_once(now), step);
+                outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
+            };
+            if delete_some() {
+                self.state.run_blocking(&mut || while delete_some() {});
+            }
+        }
+        let mut names = ReservedNames::default();
+        let submit = |topology: &mut Topology| {
+            let submitted = self.submit(command, topology);
+            if submitted.is_none() {
+                names = topology.reserve_names(command);
+            }
+            submitted
+        };
+        let outcome = self.change(command, CommandSource::Local, EntryTimes::at_once(now), submit);
+        let Some(mut outcome) = outcome else { return Offer::Propose(names) };
+        outcome.next.append(&mut follow_ups);
+        Offer::Done(outcome)
     }
 
     fn apply_command(&self, command: &LogCommand, from: NodeId, times: EntryTimes) -> ApplyResult {
@@ -233,15 +252,20 @@ impl StateMachine for MetadataApplier {
     // The released methods, which Raft does not call.
 
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
-        // `apply` finds the reserved names by their command.
-        self.apply_or_reserve(&TopologyCommand::from_legacy(command.clone()), now).ok()
+        match self.offer_command(&TopologyCommand::from_legacy(command.clone()), now) {
+            Offer::Done(outcome) => Some(outcome),
+            Offer::Propose(names) => {
+                names.keep();
+                None
+            }
+        }
     }
 
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         let command = LogCommand::from_legacy(entry.clone());
         let result = self.apply_command(&command, from, EntryTimes::at_once(now));
         if let LogCommand::Topology(command) = &command {
-            self.state.topology().write().release_names(ReservedNames::of(command));
+            self.state.topology().read().release_names_of(command);
         }
         result
     }
@@ -341,59 +365,6 @@ impl MetadataApplier {
     /// Proposes mirrors for the transient queues that need them. Call it after a lease renewal.
     pub(crate) fn convert_due(&self, now: Timestamp) {
         self.mirroring.convert_due(now);
-    }
-
-    /// Applies or rejects a command from this node.
-    ///
-    /// # Errors
-    /// If it has to go through Raft, with the names that are now reserved for it.
-    fn apply_or_reserve(
-        &self,
-        command: &TopologyCommand,
-        now: Timestamp,
-    ) -> Result<TopologyOutcome, ReservedNames> {
-        if let Some(Command::Bind(spec)) = command.basic().map(Command::inner)
-            && let Err(error) = self.router.check_replay(spec)
-        {
-            return Ok(Err(error).into());
-        }
-        if command.basic().is_some_and(|basic| !self.mirroring.admit(basic)) {
-            return Ok(TopologyOutcome { outcome: Ok(Outcome::Done), next: Vec::new() });
-        }
-        // The write lock would stop the routing of all other connections.
-        let repeated = self.state.topology().read().repeated_outcome(command);
-        if let Some(outcome) = repeated
-            // rabbitmq: a repeated bind has an event
-            && !self.events.is_listened()
-            && !command.basic().is_some_and(|basic| self.recent.contains(basic))
-        {
-            return Ok(TopologyOutcome { outcome: Ok(outcome), next: Vec::new() });
-        }
-        let mut follow_ups = Vec::new();
-        if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
-            // Other clients use the topology between the steps.
-            let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
-            let mut delete_some = || {
-                let outcome =
-                    self.change(command, CommandSource::Local, EntryTimes::at_once(now), step);
-                outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
-            };
-            if delete_some() {
-                self.state.run_blocking(&mut || while delete_some() {});
-            }
-        }
-        let mut names = ReservedNames::default();
-        let submit = |topology: &mut Topology| {
-            let submitted = self.submit(command, topology);
-            if submitted.is_none() {
-                names = topology.reserve_names(command);
-            }
-            submitted
-        };
-        let outcome = self.change(command, CommandSource::Local, EntryTimes::at_once(now), submit);
-        let mut outcome = outcome.ok_or(names)?;
-        outcome.next.append(&mut follow_ups);
-        Ok(outcome)
     }
 
     /// Submits a command to the topology. Returns `None` if it has to go through Raft.

@@ -29,8 +29,8 @@ use crate::exchange::rules;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::is_owned;
 use crate::time::Timestamp;
+use crate::topology::Topology;
 use crate::topology::parameters::{PATTERN, is_policy};
-use crate::topology::{ReservedNames, Topology};
 use std::sync::Arc;
 
 impl TopologyCommand {
@@ -189,8 +189,7 @@ impl Topology {
         let command = TopologyCommand::from_legacy(command.clone());
         let applied = self.submit_command(&command)?;
         if applied.is_none() {
-            // `apply_committed` finds the names by their command.
-            drop(self.reserve_names(&command));
+            self.reserve_names(&command).keep();
         }
         Ok(applied)
     }
@@ -205,7 +204,7 @@ impl Topology {
         _now: Timestamp,
     ) -> Result<Applied, BrokerError> {
         let command = TopologyCommand::from_legacy(command.clone());
-        self.release_names(ReservedNames::of(&command));
+        self.release_names_of(&command);
         self.execute_command(&command)
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 impl Topology {
     /// Checks a creation before it is proposed. Returns the result if a name is taken already.
     pub(super) fn admit_creation(
-        &mut self,
+        &self,
         creation: &Creation,
     ) -> Result<Option<Applied>, BrokerError> {
         self.check_parts(creation)?;
@@ -24,19 +24,18 @@ impl Topology {
             return Ok(Some(Applied { outcome, changes: Vec::new() }));
         }
         let mut n_bindings = 0;
+        // The limits of the later parts count the earlier ones.
         let mut reserved = Vec::new();
-        let admitted = creation.commands.iter().try_for_each(|command| {
+        for command in &creation.commands {
             if let Command::Bind(spec) = command {
+                self.check_binding_limits(spec, n_bindings)?;
                 n_bindings += 1;
-                return self.check_binding_limits(spec, n_bindings - 1);
+            } else {
+                self.admit(command, Dialect::ALL_ASCII)?;
+                reserved.push(self.reserve_names(&command.clone().into()));
             }
-            self.admit(command, Dialect::ALL_ASCII)?;
-            // The limits of the later parts count this one.
-            reserved.push(self.reserve_names(&command.clone().into()));
-            Ok(())
-        });
-        reserved.into_iter().for_each(|names| self.release_names(names));
-        admitted.map(|()| None)
+        }
+        Ok(None)
     }
 
     /// Applies a committed creation.

@@ -1,22 +1,23 @@
 //! The names that this node's proposals will create or delete once they are committed.
 //!
-//! A reservation belongs to its proposal, and ends with it, whether that is committed or fails. It
-//! is local to this node and not part of snapshots.
+//! A reservation belongs to its proposal, and ends with it: when that is applied, is refused, or
+//! times out with an unknown outcome. It is local to this node and not part of snapshots.
 
 use super::Topology;
 use super::vhost::Vhost;
 use crate::command::{Command, QueueDeclare, TopologyCommand};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The reserved names, each with the number of its proposals.
-#[derive(Debug, Default)]
-pub(super) struct Reservations(BTreeMap<Reservation, u32>);
+/// The reserved names, each with the number of its proposals. They have their own lock, because the
+/// Raft thread ends them and must not wait for the topology's.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reservations(Arc<Mutex<BTreeMap<Reservation, u32>>>);
 
-/// The reservations of one proposal.
+/// Keeps the names of one proposal reserved until it is dropped.
 #[derive(Debug, Default)]
-#[must_use = "the names stay reserved until `Topology::release_names`"]
-pub struct ReservedNames(Vec<Reservation>);
+#[must_use]
+pub struct ReservedNames(Vec<(Reservations, Reservation)>);
 
 /// A name that an uncommitted command will create or delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +41,9 @@ pub(super) enum ReservationKind {
 
 impl Reservations {
     pub(super) fn has(&self, kind: ReservationKind, vhost: &Arc<str>, name: &Arc<str>) -> bool {
-        !self.0.is_empty()
-            && self.0.contains_key(&Reservation { kind, vhost: vhost.clone(), name: name.clone() })
+        let all = self.lock();
+        !all.is_empty()
+            && all.contains_key(&Reservation { kind, vhost: vhost.clone(), name: name.clone() })
     }
 
     /// Returns whether a mirrored non-durable queue of the same name is being declared.
@@ -51,25 +53,48 @@ impl Reservations {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.lock().is_empty()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Reservation, u32>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn count(&self, is_counted: impl Fn(&Reservation) -> bool) -> u64 {
+        self.lock().keys().filter(|it| is_counted(it)).count() as u64
+    }
+
+    fn end(&self, reservation: &Reservation) {
+        let mut all = self.lock();
+        // `Topology::release_names_of` also gets the commands of other nodes.
+        let Some(n) = all.get_mut(reservation) else { return };
+        *n -= 1;
+        if *n == 0 {
+            all.remove(reservation);
+        }
     }
 }
 
 impl ReservedNames {
-    /// Returns the names that a command can reserve.
-    pub fn of(command: &TopologyCommand) -> Self {
-        let parts = command.creation().into_iter().flat_map(|creation| &creation.commands);
-        Self(parts.chain(command.basic()).filter_map(Reservation::of).collect())
+    /// Keeps the names until [`Topology::release_names_of`], for the released API, which has no
+    /// value that a caller could hold.
+    pub fn keep(mut self) {
+        self.0.clear();
     }
+}
 
-    /// Returns whether the proposal has reserved nothing.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+impl Drop for ReservedNames {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(all, reservation)| all.end(reservation));
     }
 }
 
 impl Reservation {
+    fn all_of(command: &TopologyCommand) -> impl Iterator<Item = Self> {
+        let parts = command.creation().into_iter().flat_map(|creation| &creation.commands);
+        parts.chain(command.basic()).filter_map(Self::of)
+    }
+
     fn of(command: &Command) -> Option<Self> {
         let (kind, vhost, name) = match command.inner() {
             Command::DeclareQueue(declare) if !declare.effective_durable() => {
@@ -90,13 +115,16 @@ impl Reservation {
         Some(Self { kind, vhost: vhost.clone(), name: name.clone() })
     }
 
-    /// Returns whether it is for a declare whose object exists.
-    fn is_taken(&self, topology: &Topology) -> bool {
+    /// Returns whether it is for the declare that makes a transient object a mirrored one.
+    fn is_conversion(&self, topology: &Topology) -> bool {
+        let Self { vhost, name, .. } = self;
         match self.kind {
             ReservationKind::Queue | ReservationKind::MirroredQueue => {
-                topology.queue(&self.vhost, &self.name).is_some()
+                topology.queue(vhost, name).is_some_and(|it| !topology.is_committed(it.id))
             }
-            ReservationKind::Exchange => topology.exchange(&self.vhost, &self.name).is_some(),
+            ReservationKind::Exchange => {
+                topology.exchange(vhost, name).is_some_and(|it| !topology.is_committed_exchange(it))
+            }
             ReservationKind::UnusedExchange => false,
         }
     }
@@ -105,26 +133,20 @@ impl Reservation {
 impl Topology {
     /// Reserves the names of a command that is about to be proposed.
     #[doc(hidden)]
-    pub fn reserve_names(&mut self, command: &TopologyCommand) -> ReservedNames {
-        let mut names = ReservedNames::of(command);
-        names.0.retain(|reservation| !reservation.is_taken(self));
-        for reservation in &names.0 {
-            *self.reservations.0.entry(reservation.clone()).or_insert(0) += 1;
+    pub fn reserve_names(&self, command: &TopologyCommand) -> ReservedNames {
+        let mut names = ReservedNames::default();
+        // Clients may redeclare an object during its conversion.
+        for reservation in Reservation::all_of(command).filter(|it| !it.is_conversion(self)) {
+            *self.reservations.lock().entry(reservation.clone()).or_insert(0) += 1;
+            names.0.push((self.reservations.clone(), reservation));
         }
         names
     }
 
-    /// Ends the reservations of a proposal.
+    /// Ends the reservations that [`ReservedNames::keep`] has kept for a command.
     #[doc(hidden)]
-    pub fn release_names(&mut self, names: ReservedNames) {
-        for reservation in names.0 {
-            // The released `apply_committed` also passes the names of other nodes' commands.
-            let Some(n) = self.reservations.0.get_mut(&reservation) else { continue };
-            *n -= 1;
-            if *n == 0 {
-                self.reservations.0.remove(&reservation);
-            }
-        }
+    pub fn release_names_of(&self, command: &TopologyCommand) {
+        Reservation::all_of(command).for_each(|it| self.reservations.end(&it));
     }
 
     /// Returns whether a declare that this node has proposed is about to take a queue name.
@@ -138,18 +160,17 @@ impl Topology {
 
     /// Counts the queues that proposals will add, to one vhost or to all.
     pub(super) fn n_proposed_queues(&self, vhost: Option<&Vhost>) -> u64 {
-        let is_counted = |it: &&Reservation| {
+        self.reservations.count(|it| {
             matches!(it.kind, ReservationKind::Queue | ReservationKind::MirroredQueue)
                 && vhost.is_none_or(|vhost| *vhost.name() == it.vhost)
-                && !it.is_taken(self)
-        };
-        self.reservations.0.keys().filter(is_counted).count() as u64
+                && self.queue(&it.vhost, &it.name).is_none()
+        })
     }
 
     /// Counts the exchanges that proposals will add.
     pub(super) fn n_proposed_exchanges(&self) -> u64 {
-        let is_counted =
-            |it: &&Reservation| it.kind == ReservationKind::Exchange && !it.is_taken(self);
-        self.reservations.0.keys().filter(is_counted).count() as u64
+        self.reservations.count(|it| {
+            it.kind == ReservationKind::Exchange && self.exchange(&it.vhost, &it.name).is_none()
+        })
     }
 }

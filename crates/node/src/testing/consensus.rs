@@ -7,17 +7,17 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
     ApplyResult, ClusterCallback, ClusterCommandError, EntryTimes, Interest, LogCommand,
-    MetaConsensus, NameGuard, Offer, ProposalCallback, ProposalResult, RaftState, StateMachine,
+    MetaConsensus, Offer, ProposalCallback, ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
-use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
+use leveret_engine::topology::{ReservedNames, Topology, TopologyConfig, default_commands};
 use leveret_engine::{BrokerError, Command, QueueId, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
 /// The callback that receives a proposal's outcome.
 pub(super) enum Waiting {
-    Topology(ProposalCallback, NameGuard),
+    Topology(ProposalCallback, ReservedNames),
     Cluster(ClusterCallback),
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use leveret_model::topology::ReservedNames;
 use leveret_model::view::RaftView;
 use leveret_model::{BrokerError, Timestamp, TopologyCommand};
 use openraft::{BasicNode, LogId, RaftMetrics};
@@ -22,8 +23,8 @@ use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::consensus::state::{ApplyResult, LogCommand};
 use crate::consensus::{
-    ClusterCallback, ClusterCommandError, Interest, NameGuard, Offer, ProposalCallback,
-    ProposalResult, StateMachine, TopologyOutcome,
+    ClusterCallback, ClusterCommandError, Interest, Offer, ProposalCallback, ProposalResult,
+    StateMachine, TopologyOutcome,
 };
 use crate::ids::NodeId;
 use crate::legacy::raft::StoredChange;
@@ -97,7 +98,7 @@ impl Prepared {
 
 /// The callback of a queued proposal.
 enum Waiter {
-    Topology(ProposalCallback, NameGuard),
+    Topology(ProposalCallback, ReservedNames),
     Cluster(ClusterCallback),
 }
 
@@ -118,7 +119,7 @@ impl Pending {
         command: TopologyCommand,
         at: Timestamp,
         done: ProposalCallback,
-        names: NameGuard,
+        names: ReservedNames,
     ) -> Self {
         let command = LogCommand::Topology(command);
         Self { command, at, waiter: Waiter::Topology(done, names), interest: None }

@@ -139,7 +139,7 @@ fn reservation_lasts_as_long_as_its_own_proposal() {
     assert!(topology.submit_command(&declare(queue("other"))).is_ok());
     topology.execute_command(&delete.into()).unwrap();
     assert!(topology.submit_command(&declare(transient_queue("q"))).is_err());
-    topology.release_names(names);
+    drop(names);
     assert!(topology.submit_command(&declare(transient_queue("q"))).is_ok());
 }
 

@@ -64,7 +64,7 @@ impl Registry {
         !self.reserved.is_empty()
     }
 
-    /// Marks the names of those claims as dirty, because a proposal that fails changes nothing.
+    /// Marks the names of those claims as dirty. Nothing else does that when a proposal fails.
     pub(crate) fn review_reserved(&mut self) {
         self.set.dirty.extend(self.reserved.iter().cloned());
     }

@@ -190,7 +190,7 @@ impl RequestTable {
         self.inner.lock().remove(number)
     }
 
-    /// Drops a request if it would start a consumer that has ended, and returns whether it has.
+    /// Drops a request that would start an ended consumer. Returns whether it was one.
     pub(super) fn drop_if_unwanted(&self, number: u64, peers: &Peers) -> bool {
         let mut inner = self.inner.lock();
         let is_unwanted = match inner.open.get(&number).map(|open| &open.request.kind) {
@@ -335,7 +335,8 @@ impl RequestTable {
         self.inner.lock().of_queue(queue).map(|(number, _)| number).collect()
     }
 
-    /// Like [`Self::numbers`], after dropping the requests of cancelled consumers.
+    /// Like [`Self::numbers`], after dropping the requests of cancelled consumers. A resync opens
+    /// new ones for those that must resume.
     pub(crate) fn of_queue(&self, queue: QueueId) -> Vec<u64> {
         let mut inner = self.inner.lock();
         let cancelled = inner.of_queue(queue).filter(|(_, request)| request.kind.is_cancelled());
