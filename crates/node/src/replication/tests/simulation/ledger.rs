@@ -491,13 +491,18 @@ impl Ledger {
         fate.n_returns += 1;
     }
 
-    /// Records the answer to that commit.
-    pub(super) fn staged_ack_ended(&mut self, (queue, number): (usize, usize), outcome: Outcome) {
+    /// Records the answer to that commit, for the delivery at the time `since`.
+    pub(super) fn staged_ack_ended(
+        &mut self,
+        (queue, number): (usize, usize),
+        since: u64,
+        outcome: Outcome,
+    ) {
         let fate = &mut self.messages[number].fates[queue];
         fate.n_open_commits -= 1;
         if outcome == Outcome::Confirmed {
             fate.is_acked = true;
-            fate.acked = fate.staged.take();
+            fate.acked = fate.staged.take_if(|hold| hold.since == since);
         } else {
             fate.has_failed_commit = true;
         }

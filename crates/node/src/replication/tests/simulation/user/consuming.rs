@@ -24,8 +24,9 @@ pub(super) struct Consuming {
     get: Option<(usize, bool)>,
     /// The unsettled deliveries, from the oldest on.
     held: Vec<Held>,
-    /// The queues and messages of the acks in the transaction that is being committed.
-    staged_acks: Vec<(usize, usize)>,
+    /// The queues, messages and delivery times of the acks in the transaction that is being
+    /// committed.
+    staged_acks: Vec<((usize, usize), u64)>,
     /// The acks that the node has yet to read from the socket.
     unread_acks: Vec<(usize, usize)>,
     /// The acks that follow an unanswered call. If that ends the channel, the node discards them.
@@ -188,14 +189,15 @@ impl Consuming {
 
     /// Acknowledges up to `n` deliveries within a transaction, whose commit follows.
     pub(super) fn stage_acks(&mut self, line: &mut Line, n: usize, scene: &mut Scene) {
-        for Held { queue, number, delivery, .. } in self.held.drain(..n.min(self.held.len())) {
+        for Held { queue, number, delivery, since, .. } in self.held.drain(..n.min(self.held.len()))
+        {
             trace!(
                 scene,
                 "c{} stages the ack of {number} of {}", line.name, scene.plan.queues[queue].name
             );
             line.wire.settle(&mut line.socket, delivery.tag, Settled::Ack);
             scene.ledger.ack_staged((queue, number));
-            self.staged_acks.push((queue, number));
+            self.staged_acks.push(((queue, number), since));
         }
     }
 
@@ -337,8 +339,8 @@ impl Consuming {
     }
 
     pub(super) fn transaction_ended(&mut self, outcome: Outcome, scene: &mut Scene) {
-        for acked in self.staged_acks.drain(..) {
-            scene.ledger.staged_ack_ended(acked, outcome);
+        for (acked, since) in self.staged_acks.drain(..) {
+            scene.ledger.staged_ack_ended(acked, since, outcome);
             scene.reach(match outcome {
                 Outcome::Confirmed => Milestone::AckCommitted,
                 _ => Milestone::AckFailsWithItsCommit,
