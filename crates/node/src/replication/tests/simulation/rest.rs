@@ -70,6 +70,17 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
     check_replicas_are_equal(scene, false)
 }
 
+/// Checks that consumers that have read everything keep no chunk in memory.
+pub(super) fn check_no_reads(scene: &Scene) -> Result<(), String> {
+    for at in scene.members() {
+        let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
+        node.limit_memory(0);
+        let bytes = node.memory().used_for(MemoryUse::Reads);
+        ensure!(bytes == 0, "M3: machine {at} keeps {bytes} bytes for idle consumers");
+    }
+    Ok(())
+}
+
 /// Describes a command that only one of two lists has.
 fn difference<T: Debug + PartialEq>(a: &[T], b: &[T]) -> Option<String> {
     let lacking =
