@@ -2,8 +2,8 @@
 //! queues and bindings.
 //!
 //! The topology is a deterministic state machine. It changes only through commands
-//! (`Topology::submit_command`, `Topology::execute_command`), and the same commands produce the same
-//! state.
+//! (`Topology::submit_command`, `Topology::execute_command`), and the same commands produce the
+//! same state.
 //!
 //! The transient topology (exclusive and non-durable queues, non-durable exchanges and their
 //! bindings) is also held here, but is excluded from the Raft log and from snapshots. Mirrored
