@@ -50,9 +50,9 @@ impl Run {
             run.scene.ledger.check_nothing_is_lost(&run.scene.world.set_aside)
         });
         self.check_groups_catch_up();
-        self.wait_until(RECOVERY_MS, |run| rest::check_no_reads(&run.scene));
         self.sync_replicas(false);
         self.check_deduplication_survives_a_move();
+        self.wait_until(RECOVERY_MS, |run| rest::check_no_reads(&run.scene));
         (0..self.users.len()).for_each(|seat| self.disconnect(seat));
         self.serve_all();
         self.check_sequences();

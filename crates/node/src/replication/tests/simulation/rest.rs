@@ -70,7 +70,7 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
     check_replicas_are_equal(scene, false)
 }
 
-/// Checks that consumers that have read everything keep no chunk in memory.
+/// Requests paging, and checks that consumers that have read everything keep no chunk in memory.
 pub(super) fn check_no_reads(scene: &Scene) -> Result<(), String> {
     for at in scene.members() {
         let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
