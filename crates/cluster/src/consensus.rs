@@ -96,8 +96,8 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
 pub enum Offer {
     /// The command was rejected, or it was transient and has been applied.
     Done(TopologyOutcome),
-    /// The command has to go through Raft. The consensus drops its names as soon as it has been
-    /// applied or has failed, and before it reports that.
+    /// The command has to go through Raft. The consensus drops its names when it learns the
+    /// outcome, and before it reports that.
     Propose(ReservedNames),
 }
 

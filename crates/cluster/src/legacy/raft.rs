@@ -139,7 +139,11 @@ impl RaftState {
     /// Applies a committed entry. Queue assignments are updated for a topology change before the
     /// next entry is applied.
     pub fn apply(&mut self, entry: &MetadataEntry, from: NodeId, _now: Timestamp) -> ApplyResult {
-        self.apply_command(&LogCommand::from_legacy(entry.clone()), from)
+        let command = LogCommand::from_legacy(entry.clone());
+        if let LogCommand::Topology(command) = &command {
+            self.topology.release_names_of(command);
+        }
+        self.apply_command(&command, from)
     }
 
     /// Returns a snapshot of the durable state.

@@ -76,8 +76,8 @@ impl Reservations {
 }
 
 impl ReservedNames {
-    /// Keeps the names until [`Topology::release_names_of`], for the released API, which has no
-    /// value that a caller could hold.
+    /// Keeps the names until [`Topology::release_names_of`], for the released API. That has no
+    /// value that a caller could hold, so the names of a proposal that fails stay reserved.
     pub fn keep(mut self) {
         self.0.clear();
     }
@@ -115,7 +115,8 @@ impl Reservation {
         Some(Self { kind, vhost: vhost.clone(), name: name.clone() })
     }
 
-    /// Returns whether it is for the declare that makes a transient object a mirrored one.
+    /// Returns whether a transient object has the name. Admission then lets only the declare pass
+    /// that makes it a mirrored one.
     fn is_conversion(&self, topology: &Topology) -> bool {
         let Self { vhost, name, .. } = self;
         match self.kind {

@@ -264,6 +264,14 @@ fn transient_command_completes_at_once_without_a_write() {
 }
 
 #[test]
+fn released_apply_frees_the_name_that_submit_has_reserved() {
+    let running = open(&Arc::new(TestStore::default()));
+    running.execute(declare("q"));
+    running.execute(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
+    assert!(!running.node.with(|t| t.is_queue_reserved(&"/".into(), &"q".into())));
+}
+
+#[test]
 fn proposals_during_a_write_share_the_next_entry() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
