@@ -450,7 +450,7 @@ impl Ledger {
     }
 
     /// Records the settlement of the delivery at the time `since`. `may_be_link` is true for a
-    /// consumer of AMQP 0-9-1. A link's returns count for no limit.
+    /// client of AMQP 0-9-1. A link's returns count for no limit.
     pub(super) fn settled(
         &mut self,
         (queue, number): (usize, usize),

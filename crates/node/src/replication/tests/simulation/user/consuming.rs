@@ -58,7 +58,7 @@ struct Held {
     since: u64,
     /// The member of a stream's group that has received it.
     member: Option<Member>,
-    /// Whether a consumer of AMQP 0-9-1 has.
+    /// Whether a client of AMQP 0-9-1 has.
     may_be_link: bool,
     delivery: Delivery,
 }
@@ -332,7 +332,7 @@ impl Consuming {
                 number,
                 since,
                 member: None,
-                may_be_link: false,
+                may_be_link: true,
                 delivery,
             });
         }
