@@ -350,6 +350,10 @@ fn last_unbind_completes_after_the_auto_delete_exchange_is_deleted() {
 fn long_log_is_compacted_and_restored_from_the_snapshot() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
+    // The rounds can share so few entries that the log would keep them all.
+    for n in 0..ENTRIES_KEPT_AFTER_SNAPSHOT {
+        running.execute(declare(&format!("single-{n}")));
+    }
     let padding = "x".repeat(200);
     let mut round = 0;
     while store.snapshot().unwrap().is_none() {
