@@ -178,6 +178,9 @@ impl Ledger {
             let mut fate =
                 Fate { arrival, is_promised: is_routed(sent.target, queue), ..Fate::default() };
             fate.may_lack_queue = !is_routed(Target::Queue(queue), queue);
+            // The old leader and the new one may both dead-letter the message, without an id.
+            fate.may_leave_twice =
+                !self.is_at_level_4() && self.queues[queue].may_have_old_leader(self.now);
             fates.push(fate);
         }
         self.messages.push(Message {
@@ -938,6 +941,11 @@ impl Ledger {
 impl QueueState {
     /// Returns whether the settlement of a delivery at `since` must take effect.
     fn keeps_settlement(&self, since: u64, disturbed_until: u64) -> bool {
-        disturbed_until < since && !self.moves.iter().any(|at| since <= at + MOVED_AFTER_MS)
+        disturbed_until < since && !self.may_have_old_leader(since)
+    }
+
+    /// Returns whether a leader that has been replaced by now may have served at `time`.
+    fn may_have_old_leader(&self, time: u64) -> bool {
+        self.moves.iter().any(|at| time <= at + MOVED_AFTER_MS)
     }
 }

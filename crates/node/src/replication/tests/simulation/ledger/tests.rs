@@ -2,7 +2,7 @@
 
 use leveret_engine::drops::DropCause;
 
-use super::{Death, Hold, Ledger, Outcome, Publication, Settled, Target};
+use super::{Death, Hold, Ledger, MOVED_AFTER_MS, Outcome, Publication, Settled, Target};
 use crate::replication::tests::simulation::plan::{Bounds, Feature, Plan};
 
 /// The queue to which the tests publish, and the one that can get its dead letters.
@@ -229,6 +229,29 @@ fn leader_move_excuses_only_the_repeats_of_messages_before_the_rise() {
     for number in [early, early, late, late] {
         ledger.died((SOURCE, number), false);
     }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 1 twice")]
+fn leader_move_before_the_rise_excuses_only_the_messages_that_the_old_leader_may_take() {
+    let mut ledger = Ledger::new(&Plan::of(&"1:QuorumQueue,LevelRise".parse().unwrap()));
+    ledger.now += 2 * MOVED_AFTER_MS;
+    ledger.leader_moved(SOURCE);
+    let soon = store(&mut ledger);
+    ledger.now += MOVED_AFTER_MS + 1;
+    let late = store(&mut ledger);
+    for number in [soon, soon, late, late] {
+        ledger.died((SOURCE, number), false);
+    }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 0 twice")]
+fn leader_move_excuses_no_later_message_at_level_4() {
+    let mut ledger = ledger_with(&[]);
+    ledger.leader_moved(SOURCE);
+    let soon = store(&mut ledger);
+    (0..2).for_each(|_| ledger.died((SOURCE, soon), false));
 }
 
 #[test]
