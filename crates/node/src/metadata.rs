@@ -454,8 +454,7 @@ impl MetadataApplier {
             if let (CommandSource::Committed(_), Ok(applied), Some(_)) =
                 (source, &applied, self.peers.membership())
             {
-                let parts = command.creation().into_iter().flat_map(|creation| &creation.commands);
-                for basic in parts.chain(command.basic()) {
+                for basic in command.basic_commands() {
                     self.recent.note_applied(basic, applied);
                 }
             }

@@ -322,6 +322,13 @@ impl TopologyCommand {
         }
     }
 
+    /// Returns the commands of a creation, or the one that [`Self::basic`] returns.
+    #[doc(hidden)]
+    pub fn basic_commands(&self) -> impl Iterator<Item = &Command> {
+        let parts = self.creation().into_iter().flat_map(|creation| &creation.commands);
+        parts.chain(self.basic())
+    }
+
     /// Returns the commands of a creation, each with its actor. Any other command has none.
     pub fn parts(&self) -> impl Iterator<Item = Self> {
         let commands = self.creation().into_iter().flat_map(|creation| &creation.commands);

@@ -91,8 +91,7 @@ impl Drop for ReservedNames {
 
 impl Reservation {
     fn all_of(command: &TopologyCommand) -> impl Iterator<Item = Self> {
-        let parts = command.creation().into_iter().flat_map(|creation| &creation.commands);
-        parts.chain(command.basic()).filter_map(Self::of)
+        command.basic_commands().filter_map(Self::of)
     }
 
     fn of(command: &Command) -> Option<Self> {
