@@ -97,7 +97,8 @@ pub enum Offer {
     /// The command was rejected, or it was transient and has been applied.
     Done(TopologyOutcome),
     /// The command has to go through Raft. The consensus drops its names when it learns the
-    /// outcome, and before it reports that.
+    /// outcome, and before it reports that. After a timeout, it keeps them until the command can no
+    /// longer be applied.
     Propose(ReservedNames),
 }
 

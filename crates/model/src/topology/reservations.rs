@@ -1,7 +1,7 @@
 //! The names that this node's proposals will create or delete once they are committed.
 //!
-//! A reservation belongs to its proposal, and ends with it: when that is applied, is refused, or
-//! times out with an unknown outcome. It is local to this node and not part of snapshots.
+//! A reservation belongs to its proposal, and ends when that is applied or can no longer be. It is
+//! local to this node and not part of snapshots.
 
 use super::Topology;
 use super::vhost::Vhost;
@@ -80,6 +80,12 @@ impl ReservedNames {
     /// value that a caller could hold, so the names of a proposal that fails stay reserved.
     pub fn keep(mut self) {
         self.0.clear();
+    }
+
+    /// Returns whether the proposal has reserved no name.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }
 

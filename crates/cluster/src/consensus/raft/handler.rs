@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use leveret_model::Timestamp;
 use openraft::Raft;
-use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -291,9 +290,7 @@ impl RequestHandler {
                 }
                 RaftResponse::Committed
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                RaftResponse::NotLeader
-            }
+            // Not `NotLeader`: a deposed leader may have passed the entry on to a later one.
             Err(error) => RaftResponse::Refused(error.to_string()),
         })
     }

@@ -13,7 +13,7 @@ use leveret_model::view::RaftView;
 use leveret_model::{BrokerError, Timestamp, TopologyCommand};
 use openraft::{BasicNode, LogId, RaftMetrics};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::barrier::ApplyBarrier;
@@ -57,6 +57,9 @@ pub(super) struct Proposals {
     is_transferring: AtomicBool,
     stats: Mutex<RaftView>,
     status: Mutex<RaftStatus>,
+    /// The names of proposals that have timed out, but may still be committed. Once a later batch
+    /// of this node is applied, an earlier one would be skipped as a duplicate.
+    in_doubt: Mutex<Vec<ReservedNames>>,
 }
 
 /// A node's view of the Raft leader and voters.
@@ -110,6 +113,13 @@ impl Waiter {
                 done(Err(error));
             }
             Self::Cluster(done) => done(Err(ClusterCommandError::NotAgreed(error))),
+        }
+    }
+
+    fn take_names(&mut self) -> Option<ReservedNames> {
+        match self {
+            Self::Topology(_, names) if !names.is_empty() => Some(std::mem::take(names)),
+            _ => None,
         }
     }
 }
@@ -288,18 +298,8 @@ impl Proposals {
             let group = tokio::select! {
                 group = self.next() => group,
                 reason = shared.failure() => return Err(reason),
-                changed = metrics.changed() => {
-                    // Catches failures outside a proposal, such as a failed snapshot.
-                    if let Err(fatal) = &metrics.borrow_and_update().running_state {
-                        return Err(fatal.to_string());
-                    }
-                    changed.map_err(|_| "Raft has stopped".to_owned())?;
-                    self.update_stats(&metrics.borrow(), None);
-                    if shared.snapshot_is_due() {
-                        raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
-                    }
-                    continue;
-                }
+                failed = self.follow_metrics(leader, shared, &mut metrics) => return failed,
+                reason = self.resolve_doubt(leader, shared) => return Err(reason),
                 () = self.transfer_requested.notified() => {
                     let to = self.transfer_to.lock().take();
                     if let Some(to) = to {
@@ -317,6 +317,40 @@ impl Proposals {
                 raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
             }
         }
+    }
+
+    /// Keeps the statistics current and triggers snapshots, until Raft fails.
+    async fn follow_metrics(
+        &self,
+        leader: &LeaderClient,
+        shared: &Shared,
+        metrics: &mut watch::Receiver<RaftMetrics<u64, BasicNode>>,
+    ) -> Result<(), String> {
+        loop {
+            let changed = metrics.changed().await;
+            // Catches failures outside a proposal, such as a failed snapshot.
+            if let Err(fatal) = &metrics.borrow_and_update().running_state {
+                return Err(fatal.to_string());
+            }
+            changed.map_err(|_| "Raft has stopped".to_owned())?;
+            self.update_stats(&metrics.borrow(), None);
+            if shared.snapshot_is_due() {
+                leader.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
+            }
+        }
+    }
+
+    /// Commits an empty batch if names are in doubt, because no other batch may follow. Returns
+    /// only if Raft fails, with the reason.
+    async fn resolve_doubt(&self, leader: &LeaderClient, shared: &Shared) -> String {
+        if !self.in_doubt.lock().is_empty() {
+            match commit_now(leader, shared, Vec::new(), Timestamp(0)).await {
+                Err(WriteError::Fatal(reason)) => return reason,
+                // Without a timeout, any other error means that a snapshot contains the batch.
+                _ => self.in_doubt.lock().clear(),
+            }
+        }
+        std::future::pending().await
     }
 
     async fn commit_group(
@@ -363,9 +397,19 @@ impl Proposals {
         let batch = Batch::collect(batch_id, &mut entries, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX)
             .map_err(|error| error.to_string())?;
         let n = batch.changes().len();
-        let is_withdrawn = || open[..n].iter().any(|it| it.is_withdrawn(&leader.network));
-        let written = leader.write(shared, &batch, receiver, Some(PROPOSAL_TIMEOUT), is_withdrawn);
-        let error = match written.await {
+        let is_withdrawn =
+            |open: &[Prepared]| open[..n].iter().any(|it| it.is_withdrawn(&leader.network));
+        let timeout = Some(PROPOSAL_TIMEOUT);
+        let written = leader.write(shared, &batch, receiver, timeout, || is_withdrawn(open)).await;
+        match written {
+            Ok(_) => self.in_doubt.lock().clear(),
+            // Also after `NoLeader`, which a leader up to release 0.4.0 can cause wrongly.
+            Err(_) => {
+                let names = open[..n].iter_mut().filter_map(|it| it.waiter.take_names());
+                self.in_doubt.lock().extend(names);
+            }
+        }
+        let error = match written {
             Ok(results) if results.len() == n => {
                 let mut completed = Vec::new();
                 for (result, Prepared { entry, waiter, .. }) in
@@ -387,7 +431,7 @@ impl Proposals {
                     .release_when_applied(&leader.network, leader.me);
                 return Ok(());
             }
-            Ok(_) if is_withdrawn() => return Ok(()),
+            Ok(_) if is_withdrawn(open) => return Ok(()),
             // The node has shut down before the entry was applied.
             Ok(_) => BrokerError::ShuttingDown,
             Err(WriteError::Fatal(reason)) => return Err(reason),
@@ -398,8 +442,8 @@ impl Proposals {
     }
 }
 
-/// Commits `changes` as one entry, without a timeout. Used at startup, before the proposal queue
-/// runs.
+/// Commits `changes` as one entry, without a timeout. Nothing else may wait for a batch of this
+/// node meanwhile, because [`Shared`] keeps one waiter.
 pub(super) async fn commit_now(
     leader: &LeaderClient,
     shared: &Shared,

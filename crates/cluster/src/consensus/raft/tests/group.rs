@@ -3,6 +3,7 @@
 //! end up on all nodes, in the same order.
 
 mod slow;
+mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -229,6 +230,19 @@ impl Group {
         self.router.raft(node).unwrap()
     }
 
+    fn handler(&self, me: u64) -> RequestHandler {
+        RequestHandler {
+            raft: self.raft(me),
+            network: Network(None),
+            shared: Arc::clone(&self.shared[&me]),
+            proposals: Arc::default(),
+            controller: Arc::default(),
+            me,
+            clock: Arc::new(|| NOW),
+            arrived: Arc::default(),
+        }
+    }
+
     async fn start(&mut self, node: u64) {
         let store = Arc::clone(&self.stores[&node]);
         let shared = Arc::new(Shared::new(TopologyConfig::default(), node, self.starts));
@@ -310,7 +324,8 @@ impl Group {
 
 fn in_virtual_time<T>(run: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().unwrap().block_on(run)
+    let runtime = builder.enable_time().start_paused(true).build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, run)
 }
 
 /// Runs one seed, and returns the number of acknowledged proposals.
@@ -476,18 +491,8 @@ fn next_leader_completes_an_interrupted_membership_change() {
         let wait = group.raft(1).wait(Some(RECOVERY_TIMEOUT));
         let led = wait.metrics(|metrics| metrics.current_leader.is_some(), "a leader").await;
         let me = led.unwrap().current_leader.unwrap();
-        let handler = RequestHandler {
-            raft: group.raft(me),
-            network: Network(None),
-            shared: Arc::clone(&group.shared[&me]),
-            proposals: Arc::default(),
-            controller: Arc::default(),
-            me,
-            clock: Arc::new(|| NOW),
-            arrived: Arc::default(),
-        };
         let alive = HeartbeatTask {
-            handler,
+            handler: group.handler(me),
             network: Network(None),
             incarnation: Incarnation(1),
             durable: Arc::new(|| 0),
