@@ -239,7 +239,6 @@ impl Client {
                 })),
                 Event::Cancelled { consumer, .. } => self.cancelled.push(consumer),
                 Event::Close { text, .. } => self.closed = Some(text),
-                Event::Alarm(reason) => panic!("an alarm: {reason:?}"),
                 notice => self.notices.push(notice),
             }
         }
