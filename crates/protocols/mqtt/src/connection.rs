@@ -326,11 +326,7 @@ impl Protocol for Connection {
                 Ok(None)
             }
             Event::Found { result, .. } => {
-                if let Some(completions) =
-                    self.conversation.deliveries_mut().in_flight.completions()
-                {
-                    completions.on_answer(&result);
-                }
+                self.conversation.deliveries_mut().on_removal_checked(&result);
                 Ok(None)
             }
             Event::Cancelled { consumer, .. }

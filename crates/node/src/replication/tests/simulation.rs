@@ -169,6 +169,11 @@ fn restarted_node_waits_for_a_peer_that_returns_as_the_last_other_is_fenced() {
 }
 
 #[test]
+fn mqtt_subscriber_of_a_fenced_node_gets_no_second_copy_of_a_completed_message() {
+    assert_eq!(simulate(&Case::of(1_799_120_762_121), false).violation, None);
+}
+
+#[test]
 fn cancelled_member_keeps_its_turn_when_its_node_stops_leading() {
     for case in [
         "1798997845443:Amqp10,Cancel,MoveLeader,StreamGroups,StreamQueue:9,18,24,26,46,56,92",

@@ -1,5 +1,8 @@
 //! The QoS 2 deliveries that a client has completed, until their queue confirms that it has stored
 //! their acknowledgements. Before that, a crash or a failover delivers them again.
+//!
+//! The connection remembers the latest ones for longer, in memory. A new leader may have sent a
+//! message again just before the acknowledgement reached it, and that copy can still be on its way.
 
 use std::collections::VecDeque;
 
@@ -17,6 +20,8 @@ pub(crate) struct Completions {
     n_asked: usize,
     /// Whether one was added since the last request.
     has_new: bool,
+    /// Those that have left `all` with a confirmation, oldest first.
+    confirmed: VecDeque<Completed>,
 }
 
 impl Completions {
@@ -30,8 +35,14 @@ impl Completions {
         self.all.extend(stored);
     }
 
+    /// Returns those that the session must store.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Completed> {
         self.all.iter().copied()
+    }
+
+    /// Returns those of which this connection may get another copy.
+    pub(crate) fn repeatable(&self) -> impl Iterator<Item = Completed> {
+        self.all.iter().chain(&self.confirmed).copied()
     }
 
     /// Returns whether further QoS 2 deliveries must wait for the open request.
@@ -51,17 +62,29 @@ impl Completions {
         Some(Lookup::ConfirmRemoval(positions.collect()))
     }
 
-    /// Takes the answer to the request.
-    pub(crate) fn on_answer(&mut self, answer: &Result<Found, LookupError>) {
+    /// Takes the answer to the request. `window` is the client's, and the consumer's prefetch.
+    pub(crate) fn on_answer(&mut self, answer: &Result<Found, LookupError>, window: usize) {
         let n_asked = std::mem::take(&mut self.n_asked);
-        // The messages that the queue still has are redelivered before many others, and are then
-        // acknowledged again. If they are not, a restored queue has reused their positions.
-        let n_forgotten = match answer {
-            Ok(Found::Done) => n_asked,
-            Ok(_) => n_asked.min(self.all.len().saturating_sub(COMPLETED_KEPT_MAX)),
-            Err(_) => 0,
-        };
-        self.all.drain(..n_forgotten);
+        match answer {
+            Ok(Found::Done) => {
+                // Only the messages ahead of a copy can be completed before it comes: those whose
+                // acknowledgements the failover has undone, those in flight and the prefetched.
+                let n_kept = COMPLETED_MAX + 2 * window;
+                for delivery in self.all.drain(..n_asked) {
+                    if self.confirmed.len() >= n_kept {
+                        self.confirmed.pop_front();
+                    }
+                    self.confirmed.push_back(delivery);
+                }
+            }
+            // The messages that the queue still has are redelivered before many others, and are
+            // then acknowledged again. Otherwise, a restored queue has reused their positions.
+            Ok(_) => {
+                let n_excess = self.all.len().saturating_sub(COMPLETED_KEPT_MAX);
+                self.all.drain(..n_asked.min(n_excess));
+            }
+            Err(_) => {}
+        }
     }
 
     /// Stands in for the answer where the cluster cannot give one, and keeps only the latest.

@@ -13,6 +13,7 @@ use leveret_frontend::limits::VISIBILITY_GRACE_MS;
 use leveret_frontend::reuse;
 use leveret_frontend::subscriber::{Input, SubscribeContext, Tags};
 use leveret_frontend::{ConnectionSettings, ConsumerInfo, MessageCounters, Output, Subscriber};
+use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
 use tracing::warn;
 
@@ -402,6 +403,13 @@ impl Deliveries {
         let (subscriber, mut cx) = consuming.split(cx);
         let settled = subscriber.settle(Tags::One(tag), how, &mut cx);
         debug_assert!(settled.is_ok(), "a tag in the window is outstanding or late");
+    }
+
+    /// Takes the queue's answer to whether it has removed the completed QoS 2 deliveries.
+    pub(super) fn on_removal_checked(&mut self, answer: &Result<Found, LookupError>) {
+        if let Some(completions) = self.in_flight.completions() {
+            completions.on_answer(answer, self.prefetch.into());
+        }
     }
 
     /// Returns the consumers, and the number of messages that their queues count as unacknowledged.

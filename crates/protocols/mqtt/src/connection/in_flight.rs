@@ -343,7 +343,7 @@ impl InFlight {
         }
         let released =
             self.by_id.get(&id_of(position)).filter(|sent| sent.stage == Stage::AwaitsComplete);
-        all.completed.iter().chain(released.map(InFlightMessage::as_completed)).any(is_same)
+        all.completed.repeatable().chain(released.map(InFlightMessage::as_completed)).any(is_same)
     }
 
     /// Describes the window to the subscriber. A requeued QoS 2 message would arrive twice.

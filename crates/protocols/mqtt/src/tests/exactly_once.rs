@@ -261,7 +261,7 @@ fn deliveries_wait_while_too_many_completions_are_unconfirmed() {
     (0..most).for_each(|position| add(&mut all, position));
     for answer in [Err(LookupError::Unavailable), Ok(Found::Numbers(vec![0]))] {
         assert!(all.take_request().is_some() && all.is_full());
-        all.on_answer(&answer);
+        all.on_answer(&answer, 1);
         assert_eq!(all.take_request(), None, "a redelivery must be able to pass");
         assert!(!all.is_full());
         let next = all.iter().count() as u64;
@@ -269,7 +269,7 @@ fn deliveries_wait_while_too_many_completions_are_unconfirmed() {
     }
     assert_eq!(all.take_request(), Some(Lookup::ConfirmRemoval((0..most + 2).collect())));
     add(&mut all, 99);
-    all.on_answer(&Ok(Found::Done));
+    all.on_answer(&Ok(Found::Done), 1);
     assert!(all.iter().map(|delivery| delivery.position).eq([99]));
 }
 
@@ -278,6 +278,20 @@ fn completions_whose_positions_a_queue_has_reused_are_bounded() {
     let (mut all, most) = (Completions::default(), COMPLETED_KEPT_MAX as u64);
     (0..=most).for_each(|position| all.add(Completed { position, digest: 0 }));
     assert!(all.take_request().is_some());
-    all.on_answer(&Ok(Found::Numbers(vec![0])));
+    all.on_answer(&Ok(Found::Numbers(vec![0])), 1);
     assert!(all.iter().map(|delivery| delivery.position).eq(1..=most));
+}
+
+#[test]
+fn connection_remembers_as_many_confirmed_completions_as_can_precede_a_copy() {
+    let (mut all, window) = (Completions::default(), 3);
+    let (n, n_kept) = (20 * COMPLETED_BATCH as u64, (COMPLETED_MAX + 2 * window) as u64);
+    for position in 0..n {
+        all.add(Completed { position, digest: 0 });
+        if all.take_request().is_some() {
+            all.on_answer(&Ok(Found::Done), window);
+        }
+    }
+    assert_eq!(all.iter().count(), 0);
+    assert!(all.repeatable().map(|delivery| delivery.position).eq(n - n_kept..n));
 }
