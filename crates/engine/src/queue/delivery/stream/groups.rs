@@ -10,6 +10,7 @@
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
 
+mod handovers;
 pub(in crate::queue) mod letters;
 mod progress;
 mod sharing;
@@ -30,6 +31,7 @@ use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
 use crate::queue::{Settle, Settlement, deaths};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
+use handovers::Handovers;
 use letters::{GroupLetter, GroupLetterAnswer, GroupLetters, Outcome};
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,13 +93,6 @@ enum Presence {
     Suspended,
     /// It stays until its deliveries are settled.
     Cancelled,
-}
-
-/// The notices and deadlines that follow from changes of standing.
-#[derive(Debug, Default)]
-struct Handovers {
-    notices: Vec<(ChannelKey, ConsumerId, MemberNotice)>,
-    deadlines: BTreeSet<(Timestamp, ConsumerId)>,
 }
 
 /// Members.
@@ -193,7 +188,7 @@ impl ConsumerGroups {
         if members.is_empty() {
             self.by_name.remove(&name);
         }
-        self.handovers.notices.retain(|(_, to, _)| *to != id);
+        self.handovers.forget_notices(id);
         self.changed.insert(name);
     }
 
@@ -570,7 +565,7 @@ impl ConsumerGroups {
             self.remove(id);
             if !is_settled {
                 // Its node would otherwise resume it with the turn that it has lost.
-                self.handovers.notices.push((channel, id, MemberNotice::Stopped));
+                self.handovers.dismiss(channel, id);
             }
         }
         self.give_turn(group, now)
@@ -608,7 +603,7 @@ impl ConsumerGroups {
 
     /// Returns the earliest deadline of a handover, and the member that it is for.
     pub(in crate::queue) fn next_deadline(&self) -> Option<(Timestamp, ConsumerId)> {
-        self.handovers.deadlines.first().copied()
+        self.handovers.next_deadline()
     }
 
     /// Removes a member's deadline, until the next [decision](Self::decide) sets a new one.
@@ -656,7 +651,7 @@ impl ConsumerGroups {
 
     /// Takes the notices that the node has yet to send.
     pub(in crate::queue) fn take_notices(&mut self) -> Vec<(ChannelKey, ConsumerId, MemberNotice)> {
-        std::mem::take(&mut self.handovers.notices)
+        self.handovers.take_notices()
     }
 
     /// Lists the groups, sorted by name.
@@ -758,40 +753,6 @@ impl Member {
             tag: self.tag.clone(),
             standing: self.standing(),
             is_connected: self.presence != Presence::Suspended,
-        }
-    }
-}
-
-impl Handovers {
-    /// Gives a member the standing of a notice, and tells it so.
-    fn announce(&mut self, member: &mut Member, notice: MemberNotice, now: Timestamp) {
-        self.notify(member, notice);
-        self.update_deadline(member, now);
-    }
-
-    fn notify(&mut self, member: &mut Member, notice: MemberNotice) {
-        member.membership.standing = notice.standing();
-        if member.presence == Presence::Connected {
-            self.notices.push((member.channel, member.id, notice));
-        }
-    }
-
-    /// Gives a member a deadline while others wait for it, and none otherwise.
-    fn update_deadline(&mut self, member: &mut Member, now: Timestamp) {
-        let is_awaited = matches!(member.standing(), Standing::Offered | Standing::Yielding);
-        let handover_ms = member.membership.handover_ms;
-        if is_awaited && handover_ms > 0 {
-            let deadline = *member.deadline.get_or_insert_with(|| now.plus(handover_ms));
-            self.deadlines.insert((deadline, member.id));
-        } else {
-            self.clear_deadline(member);
-        }
-    }
-
-    fn clear_deadline(&mut self, member: &mut Member) {
-        member.kept_alive_since = None;
-        if let Some(deadline) = member.deadline.take() {
-            self.deadlines.remove(&(deadline, member.id));
         }
     }
 }
