@@ -295,6 +295,7 @@ impl Consumers {
     pub(super) fn reactivate(&mut self, key: u32) {
         if let Some(consumer) = self.get_mut(key) {
             consumer.was_served = true;
+            consumer.has_resumed = true;
         }
         let is_idle = |other: &u32| self.get(*other).is_some_and(|it| it.unacked() == 0);
         let Some(successor) = self.active.filter(|active| *active != key).filter(is_idle) else {
@@ -495,11 +496,13 @@ impl Consumers {
     }
 
     /// Whether some of the queue's `n_unacked` messages belong to a predecessor of the single
-    /// active consumer. A cancelled one may hold them, or a client that the queue knows by a claim.
-    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64) -> bool {
+    /// active consumer. Another consumer may hold them, or a client that the queue knows by a
+    /// claim, which can come late. The claims may be those of the active one if it has resumed.
+    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64, has_claims: bool) -> bool {
         let Some(active) = self.active.and_then(|key| self.get(key)) else { return false };
-        let has_cancelled = self.n_with_cancelled() > self.len();
-        (has_cancelled || !active.was_served) && n_unacked > u64::from(active.unacked())
+        let may_have_predecessor =
+            self.n_with_cancelled() > 1 || !active.was_served || has_claims && !active.has_resumed;
+        may_have_predecessor && n_unacked > u64::from(active.unacked())
     }
 
     pub(in crate::queue) fn may_be_served(&self, key: u32) -> bool {

@@ -2,8 +2,12 @@
 
 use super::disk::Disk;
 use super::support::{self, Bench, spec};
+use crate::ids::{Seq, SeqRange};
 use crate::limits::{MOVE_ID_MS, SEND_ID_MS, SEND_IDS_MAX};
 use crate::queue::Settlement;
+use crate::queue::delivery::consumers::ConsumerSpec;
+use crate::queue::delivery::failover::Resumed;
+use crate::queue::delivery::work::claims::Holder;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::record::sections::Sections;
@@ -228,8 +232,7 @@ fn follower_knows_the_ids_when_it_takes_over() {
     assert_eq!(follower.queue.discarded().duplicates, 1);
 }
 
-#[test]
-fn successor_gets_the_messages_of_a_single_active_consumer_first_and_in_order() {
+fn keeping_order() -> Bench {
     let settings = QueueSettings {
         quorum_consumers: true,
         single_active_consumer: true,
@@ -239,6 +242,12 @@ fn successor_gets_the_messages_of_a_single_active_consumer_first_and_in_order() 
     let behaviours = Behaviour::KeepsOrder.into();
     let effective = EffectiveSettings { behaviours, ..settings.into() };
     bench.queue.configure(effective, bench.now, &mut bench.fx);
+    bench
+}
+
+#[test]
+fn successor_gets_the_messages_of_a_single_active_consumer_first_and_in_order() {
+    let mut bench = keeping_order();
     bench.consume(spec(1));
     bench.consume(spec(2));
     bench.publish(0..4);
@@ -250,4 +259,40 @@ fn successor_gets_the_messages_of_a_single_active_consumer_first_and_in_order() 
     bench.settle(1, 0, 2, Settlement::Requeue);
     let order: Vec<_> = bench.take(2).iter().flat_map(support::numbers).collect();
     assert_eq!(order, [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn successor_that_has_begun_waits_for_the_messages_that_a_returning_node_holds() {
+    for is_connected in [false, true] {
+        let mut bench = keeping_order();
+        bench.publish(0..4);
+        bench.consume(ConsumerSpec { prefetch: 1, ..spec(2) });
+        assert_eq!(bench.take_numbers(2), [0]);
+        let held = [SeqRange { first: Seq::new(0, 1), n: 2 }];
+        if is_connected {
+            let resumed = Resumed { held: &held, was_active: true, ..Resumed::default() };
+            bench.queue.resume(spec(1), resumed, bench.now, &mut bench.fx).unwrap();
+        } else {
+            bench.queue.claim(Holder { node: 1, consumer: None }, &held, bench.now, &mut bench.fx);
+        }
+        bench.settle(2, 0, 1, Settlement::Ack);
+        assert!(bench.take(2).is_empty());
+        if is_connected {
+            bench.settle(1, 1, 2, Settlement::Requeue);
+        } else {
+            bench.queue.end_claims(|_| true, bench.now, &mut bench.fx);
+        }
+        assert_eq!(bench.take_numbers(2), [-1]);
+    }
+}
+
+#[test]
+fn resumed_consumer_does_not_wait_for_its_own_claims() {
+    let mut bench = keeping_order();
+    bench.publish(0..3);
+    let held = [SeqRange { first: Seq::new(0, 0), n: 2 }];
+    bench.queue.claim(Holder { node: 1, consumer: None }, &held, bench.now, &mut bench.fx);
+    let resumed = Resumed { was_active: true, ..Resumed::default() };
+    bench.queue.resume(spec(1), resumed, bench.now, &mut bench.fx).unwrap();
+    assert_eq!(bench.take_numbers(1), [2]);
 }

@@ -174,6 +174,11 @@ fn mqtt_subscriber_of_a_fenced_node_gets_no_second_copy_of_a_completed_message()
 }
 
 #[test]
+fn mqtt_successor_waits_for_the_messages_that_a_paused_node_claims_late() {
+    assert_eq!(simulate(&Case::of(1_799_122_636_126), false).violation, None);
+}
+
+#[test]
 fn cancelled_member_keeps_its_turn_when_its_node_stops_leading() {
     for case in [
         "1798997845443:Amqp10,Cancel,MoveLeader,StreamGroups,StreamQueue:9,18,24,26,46,56,92",

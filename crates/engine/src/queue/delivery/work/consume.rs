@@ -251,7 +251,9 @@ impl WorkDelivery {
     /// Whether a delivery could pass a message that may still return from another consumer.
     #[inline]
     fn awaits_predecessor(&self, log: &Log) -> bool {
-        let awaits = |all: &Consumers| all.awaits_predecessor(log.messages.unacked().n);
+        let awaits = |all: &Consumers| {
+            all.awaits_predecessor(log.messages.unacked().n, !self.backlog.claims.is_empty())
+        };
         log.behaviours.has(Behaviour::KeepsOrder) && self.consumers.as_deref().is_some_and(awaits)
     }
 
