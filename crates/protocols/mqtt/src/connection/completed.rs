@@ -20,8 +20,8 @@ pub(crate) struct Completions {
     n_asked: usize,
     /// Whether one was added since the last request.
     has_new: bool,
-    /// Those that have left `all` with a confirmation, oldest first.
-    confirmed: VecDeque<Completed>,
+    /// The latest that have left `all`, oldest first.
+    ended: VecDeque<Completed>,
 }
 
 impl Completions {
@@ -42,7 +42,7 @@ impl Completions {
 
     /// Returns those of which this connection may get another copy.
     pub(crate) fn repeatable(&self) -> impl Iterator<Item = Completed> {
-        self.all.iter().chain(&self.confirmed).copied()
+        self.all.iter().chain(&self.ended).copied()
     }
 
     /// Returns whether further QoS 2 deliveries must wait for the open request.
@@ -62,28 +62,25 @@ impl Completions {
         Some(Lookup::ConfirmRemoval(positions.collect()))
     }
 
-    /// Takes the answer to the request. `window` is the client's, and the consumer's prefetch.
+    /// Takes the answer to the request. `window` is the client's window, which is also the
+    /// consumer's prefetch.
     pub(crate) fn on_answer(&mut self, answer: &Result<Found, LookupError>, window: usize) {
         let n_asked = std::mem::take(&mut self.n_asked);
-        match answer {
-            Ok(Found::Done) => {
-                // Only the messages ahead of a copy can be completed before it comes: those whose
-                // acknowledgements the failover has undone, those in flight and the prefetched.
-                let n_kept = COMPLETED_MAX + 2 * window;
-                for delivery in self.all.drain(..n_asked) {
-                    if self.confirmed.len() >= n_kept {
-                        self.confirmed.pop_front();
-                    }
-                    self.confirmed.push_back(delivery);
-                }
+        // The messages that the queue still has are redelivered, and are then acknowledged again.
+        // If they are not, a restored queue has reused their positions.
+        let n_ended = match answer {
+            Ok(Found::Done) => n_asked,
+            Ok(_) => n_asked.min(self.all.len().saturating_sub(COMPLETED_KEPT_MAX)),
+            Err(_) => 0,
+        };
+        // The messages that a failover can put ahead of a copy: those whose acknowledgements it
+        // undoes, those in flight, and those that are prefetched.
+        let n_kept = COMPLETED_MAX + 2 * window;
+        for delivery in self.all.drain(..n_ended) {
+            if self.ended.len() >= n_kept {
+                self.ended.pop_front();
             }
-            // The messages that the queue still has are redelivered before many others, and are
-            // then acknowledged again. Otherwise, a restored queue has reused their positions.
-            Ok(_) => {
-                let n_excess = self.all.len().saturating_sub(COMPLETED_KEPT_MAX);
-                self.all.drain(..n_asked.min(n_excess));
-            }
-            Err(_) => {}
+            self.ended.push_back(delivery);
         }
     }
 

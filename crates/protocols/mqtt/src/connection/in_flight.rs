@@ -369,6 +369,8 @@ fn id_of(position: Seq) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use leveret_model::queue::lookup::Found;
+
     use super::*;
 
     #[test]
@@ -388,6 +390,12 @@ mod tests {
         for mut connection in [first, next] {
             assert!(!connection.take_received(position, || 8), "the position is reused");
             assert!(connection.take_received(position, || 9));
+            let all = connection.completions().unwrap();
+            (5..7).for_each(|position| all.add(Completed { position, digest: 0 }));
+            assert!(all.take_request().is_some());
+            all.on_answer(&Ok(Found::Done), 1);
+            assert!(connection.completed().is_empty());
+            assert!(connection.take_received(position, || 9), "a copy may be on its way");
         }
     }
 }
