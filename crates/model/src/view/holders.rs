@@ -146,6 +146,8 @@ pub struct Troubles {
     pub lost_letters: Option<LostLetters>,
     /// Why the dead letters that stay in the queue have no target, if that is why they stay.
     pub held_letters: Option<DropCause>,
+    /// Describes a stream's group that waits for a dead letter which no target takes.
+    pub blocked_group: Option<String>,
     /// The tag of a consumer that gets no messages since its deliveries were released.
     pub released: Option<Arc<str>>,
 }

@@ -94,6 +94,10 @@ impl Queue {
             requeue_loop: troubles.and_then(|it| it.requeue_loop(&self.log.messages, now)),
             lost_letters: troubles.and_then(|it| it.lost_letters()),
             held_letters: troubles.and_then(|it| it.held_letters(now)),
+            blocked_group: match &self.delivery {
+                Stream(stream) => stream.describe_blocked_group(),
+                Work(_) => None,
+            },
             released: released.next().map(|it| Arc::clone(&it.spec.tag)),
         }
     }

@@ -338,6 +338,13 @@ fn held_dead_letters_name_their_cause() {
 }
 
 #[test]
+fn group_that_waits_for_its_dead_letter_is_reported() {
+    let mut facts = healthy();
+    leader(&mut facts).troubles.blocked_group = Some("group 'g' waits at offset 3".into());
+    assert_finds(&facts, &[(Cause::DeadLettersWaiting, "The group 'g' waits at offset 3.")]);
+}
+
+#[test]
 fn lost_dead_letters_name_the_exchange_until_the_loss_is_old() {
     let mut facts = Facts { is_dead_letter_exchange_missing: true, ..healthy() };
     let target = DeadLetterTarget { exchange: "dlx".into(), routing_key: Some("key".into()) };

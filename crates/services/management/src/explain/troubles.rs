@@ -50,6 +50,13 @@ pub(crate) fn of_consumers(
     if let Some(found) = &troubles.requeue_loop {
         findings.push(requeue_loop(found, is_stream));
     }
+    if let Some(wait) = &troubles.blocked_group {
+        findings.push(Cause::DeadLettersWaiting.finding(
+            format!("The {wait}."),
+            "Bind that exchange to a queue that is up and has room, or restart the members with \
+             another x-dead-letter-exchange.",
+        ));
+    }
     if n_ready > 0
         && let Some(tag) = &troubles.released
     {

@@ -171,7 +171,11 @@ impl StreamDelivery {
             }
             StreamCall::StoreOffset { reference, offset } => {
                 self.admit_offset(log, reference)?;
-                self.track(log, reference, Action::StoreOffset(StoredOffset(Some(*offset))), fx)?
+                let stored = StoredOffset(Some(*offset));
+                let read_beyond = stored.next()..self.groups.end_of_repeats(reference);
+                let answer = self.track(log, reference, Action::StoreOffset(stored), fx)?;
+                self.groups.mark_repeats(reference, read_beyond);
+                answer
             }
             StreamCall::ResetOffset { reference, to } => {
                 self.admit_offset(log, reference)?;

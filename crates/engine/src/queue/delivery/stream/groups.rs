@@ -81,6 +81,7 @@ struct Member {
     /// In [`Mode::Acks`], the offsets that it has yet to settle.
     unacked: RangeSet,
     /// In [`Mode::Acks`], it has processed all offsets below this one but those in `unacked`.
+    /// Otherwise its turn has begun there.
     next: u64,
     /// In the first member, the last result of [`Sharing::owner`].
     owner: Option<(Sharing, usize)>,
@@ -103,6 +104,15 @@ impl ConsumerGroups {
 
     pub(in crate::queue) fn standing(&self, id: ConsumerId) -> Option<Standing> {
         self.member(id).map(Member::standing)
+    }
+
+    pub(in crate::queue) fn members_in(
+        &self,
+        group: &str,
+        mode: Mode,
+    ) -> impl Iterator<Item = ConsumerId> {
+        let members = self.by_name.get(group).map_or(&[][..], Vec::as_slice);
+        members.iter().filter(move |it| it.membership.mode == mode).map(|it| it.id)
     }
 
     /// Whether a new member and the others agree on sharing the partitions of a super stream.
@@ -259,8 +269,13 @@ impl ConsumerGroups {
 impl ConsumerGroups {
     /// Records the deliveries that a consumer must settle, and the offset that it examines next.
     pub(in crate::queue) fn note_read(&mut self, id: ConsumerId, unacked: &[Delivery], next: u64) {
-        let is_reading = |it: &&Member| it.acks() && it.standing() == Standing::Reading;
-        let Some(member) = self.member(id).filter(is_reading) else { return };
+        let Some(member) = self.member(id).filter(|it| it.standing() == Standing::Reading) else {
+            return;
+        };
+        if !member.acks() {
+            // It may store less than it has read, and a successor with acks then gets the rest.
+            return self.mark_repeats(&member.membership.group.clone(), member.next..next);
+        }
         // Filtered messages count as settled, or each would split the settled runs.
         let mut from = member.next;
         let progress = self.progress.entry(member.membership.group.clone()).or_default();
@@ -416,6 +431,11 @@ impl ConsumerGroups {
         }
     }
 
+    /// Returns the offset from which no message is a repeat for the group.
+    pub(in crate::queue) fn end_of_repeats(&self, group: &str) -> u64 {
+        self.progress.get(group).map_or(0, GroupProgress::end_of_repeats)
+    }
+
     pub(in crate::queue) fn mark_repeats(&mut self, group: &Reference, offsets: Range<u64>) {
         if !offsets.is_empty() {
             self.progress.entry(group.clone()).or_default().mark_repeats(offsets);
@@ -509,6 +529,10 @@ impl ConsumerGroups {
         {
             self.letters.abandon(group);
         }
+    }
+
+    pub(in crate::queue) fn describe_refused_letter(&self) -> Option<String> {
+        self.letters.describe_refusal()
     }
 
     pub(in crate::queue) fn letter_deadline(&self) -> Option<Timestamp> {

@@ -10,7 +10,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::stream::references::{Action, StoredOffset};
 use crate::queue::features::stream::{LEVEL, StreamOffset};
 use crate::queue::log::Log;
-use crate::queue::membership::{GroupIncident, MemberNotice, Standing};
+use crate::queue::membership::{GroupIncident, MemberNotice, Mode, Standing};
 use crate::queue::storage::ops::OpIndex;
 use crate::queue::tracking::{Reference, Start};
 use crate::time::Timestamp;
@@ -76,6 +76,10 @@ impl StreamDelivery {
     #[inline]
     pub(in crate::queue) fn pop_group_letter(&mut self) -> Option<GroupLetter> {
         self.groups.pop_letter()
+    }
+
+    pub(in crate::queue) fn describe_blocked_group(&self) -> Option<String> {
+        self.groups.describe_refused_letter()
     }
 
     pub(in crate::queue) fn answer_group_letter(
@@ -164,8 +168,12 @@ impl StreamDelivery {
         {
             self.emit_tracking(log, group, Action::StoreOffset(StoredOffset::before(next)), fx);
         }
-        let next =
-            log.tables.expect_stream().references.offset(group).map_or(0, StoredOffset::next);
+        let next = match log.tables.expect_stream().references.offset(group) {
+            Some(stored) => stored.next(),
+            None if self.groups.has_members(group) => 0,
+            // Such groups have no limit, so nothing of them may stay.
+            None => u64::MAX,
+        };
         self.groups.forget_progress_below(group, next);
         if may_decide && let Some((member, first)) = self.groups.decide(group, now) {
             self.start_at_stored_offset(log, group, member, first, now, fx);
@@ -213,7 +221,10 @@ impl StreamDelivery {
         fx: &mut Effects,
     ) {
         let stored = log.tables.expect_stream().references.offset(group);
-        let start = stored.map_or(first, |offset| Start::Offset(offset.next()));
+        let start = match stored {
+            Some(offset) => Start::Offset(offset.next()),
+            None => self.as_at_subscription(group, first),
+        };
         let from = match (log.extent().map(|extent| extent.resolve(start)), start) {
             (Some(Ok(offset)), _) => StreamOffset::At(offset),
             (_, Start::Time(time)) => StreamOffset::Since(time),
@@ -226,6 +237,16 @@ impl StreamDelivery {
         if stored != Some(offset) {
             self.emit_tracking(log, group, Action::StoreOffset(offset), fx);
         }
+    }
+
+    /// Returns what the start of a new group meant when its first member asked for it. A turn can
+    /// come seconds later, and the messages in between are the group's.
+    fn as_at_subscription(&self, group: &str, first: Start) -> Start {
+        if !matches!(first, Start::Next | Start::Last) {
+            return first;
+        }
+        let members = self.groups.members_in(group, Mode::Acks { first });
+        members.filter_map(|id| self.next_offset_of(id)).min().map_or(first, Start::Offset)
     }
 
     /// Starts a member that has answered its activation with `asked`, which the stream has resolved

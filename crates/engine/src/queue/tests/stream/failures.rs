@@ -64,7 +64,10 @@ fn group_passes_a_dead_letter_only_once_it_is_confirmed() {
     assert_eq!(bench.queue.next_deadline(), Some(bench.now.plus(DEAD_LETTER_RETRY_MS)));
     bench.tick(DEAD_LETTER_RETRY_MS);
     assert_eq!((bench.take(1), bench.offset("g")), (vec![], Some(0)));
+    let wait = bench.queue.troubles(bench.now).blocked_group.unwrap();
+    assert!(wait.starts_with("group 'g' waits at offset 1,"), "{wait}");
     assert_eq!(answer_next(&mut bench, Accepted), DeathReason::DeliveryLimit);
+    assert_eq!(bench.queue.troubles(bench.now).blocked_group, None);
     assert_eq!((bench.take(1), bench.offset("g")), (same(3..4), Some(2)));
 }
 

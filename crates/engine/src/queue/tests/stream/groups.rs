@@ -284,6 +284,39 @@ fn successor_gets_the_messages_since_the_first_start_although_none_was_acknowled
 }
 
 #[test]
+fn new_group_starts_where_its_first_member_has_subscribed_although_its_turn_comes_later() {
+    for (first, from, expected) in
+        [(Start::Next, StreamOffset::Next, 3), (Start::Last, StreamOffset::Last, 0)]
+    {
+        let mut bench = Bench::with_messages(3);
+        bench.fail_over();
+        // The partition belongs to the second member.
+        for id in [1, 2] {
+            let mut spec = member(id, Mode::Acks { first }, Some(1));
+            spec.read.from = from;
+            bench.join(spec).unwrap();
+            bench.publish(3 * id..3 * id + 3);
+            bench.sync();
+        }
+        bench.end_roll_call();
+        bench.sync();
+        assert_eq!(bench.take(2), same(expected..9));
+    }
+}
+
+#[test]
+fn successor_of_a_stream_client_gets_marked_repeats() {
+    let mut bench = Bench::with_messages(4);
+    bench.join(member(1, Mode::Client, None)).unwrap();
+    bench.start(1, Start::First);
+    assert_eq!(bench.take(1), same(0..4));
+    bench.ask(StreamCall::StoreOffset { reference: "g".into(), offset: 1 }).unwrap();
+    bench.cancel(1);
+    bench.join(member(2, ACKS, None)).unwrap();
+    assert_eq!(bench.take_repeats(2), [(2, 0), (3, 0)]);
+}
+
+#[test]
 fn first_start_by_time_skips_earlier_messages_of_a_paged_out_block() {
     let mut bench = Bench::with_messages(3);
     bench.now = Timestamp(2000);

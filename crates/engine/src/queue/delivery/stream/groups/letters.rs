@@ -112,6 +112,14 @@ impl Letters {
         (*n_open == 0).then_some((*offset, !*is_refused))
     }
 
+    fn describe_wait(&self, group: &str, offset: u64) -> String {
+        format!(
+            "group '{group}' waits at offset {offset}, because its dead letter to exchange '{}' \
+             has no route, would close a cycle or is refused",
+            self.target.exchange
+        )
+    }
+
     fn has_sent(&self, wanted: u64) -> bool {
         matches!(self.state, State::Sent { ticket, .. } if ticket == wanted)
     }
@@ -226,11 +234,7 @@ impl GroupLetters {
         }
         let mut incident = None;
         if letters.n_refusals == 0 {
-            let detail = format!(
-                "group '{group}' waits at offset {offset}, because its dead letter to \
-                 exchange '{}' has no route, would close a cycle or is refused",
-                letters.target.exchange
-            );
+            let detail = letters.describe_wait(&group, offset);
             incident = Some(GroupIncident { event: "stream.letter_held", detail });
         }
         let pause_ms = DEAD_LETTER_RETRY_MS << letters.n_refusals.min(DOUBLINGS_MAX);
@@ -241,6 +245,12 @@ impl GroupLetters {
 
     pub(super) fn are_refused(&self, group: &str) -> bool {
         self.by_group.get(group).is_some_and(|letters| letters.n_refusals > 0)
+    }
+
+    /// Describes the first group that waits for a refused letter.
+    pub(super) fn describe_refusal(&self) -> Option<String> {
+        let (group, letters) = self.by_group.iter().find(|(_, it)| it.n_refusals > 0)?;
+        Some(letters.describe_wait(group, letters.oldest()?.0))
     }
 
     pub(super) fn abandon(&mut self, group: &str) {

@@ -90,6 +90,10 @@ impl GroupProgress {
         self.repeats.insert(range);
     }
 
+    pub(super) fn end_of_repeats(&self) -> u64 {
+        self.repeats.last().map_or(0, |run| run.end)
+    }
+
     /// Returns the offsets in `range` that have failed more than `limit` times.
     pub(super) fn over_limit(&self, range: Range<u64>, limit: u32) -> RangeSet {
         let mut over = RangeSet::new();
