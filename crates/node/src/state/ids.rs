@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
 use leveret_engine::queue::Attempt;
-use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, QueueId};
+use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, Holder, QueueId};
 
 use super::peers::Membership;
 
 /// The bit position of the node id within connection and consumer ids.
-const NODE_SHIFT: u32 = 48;
+const NODE_SHIFT: u32 = Holder::NODE_SHIFT;
 
 /// The bit of a producer's id that says that it retries refused messages. No connection id has it.
 /// Older releases compare the id as a whole, and treat every attempt as final.

@@ -13,6 +13,7 @@ use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::Settle;
 use crate::queue::delivery::grant::Watch;
 use crate::queue::delivery::reader::Reader;
+use crate::queue::delivery::work::claims::Claims;
 use crate::queue::log::Log;
 use crate::queue::ranges::positions;
 use crate::queue::storage::paging::HeadNeed;
@@ -295,7 +296,6 @@ impl Consumers {
     pub(super) fn reactivate(&mut self, key: u32) {
         if let Some(consumer) = self.get_mut(key) {
             consumer.was_served = true;
-            consumer.has_resumed = true;
         }
         let is_idle = |other: &u32| self.get(*other).is_some_and(|it| it.unacked() == 0);
         let Some(successor) = self.active.filter(|active| *active != key).filter(is_idle) else {
@@ -497,11 +497,11 @@ impl Consumers {
 
     /// Whether some of the queue's `n_unacked` messages belong to a predecessor of the single
     /// active consumer. Another consumer may hold them, or a client that the queue knows by a
-    /// claim, which can come late. The claims may be those of the active one if it has resumed.
-    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64, has_claims: bool) -> bool {
+    /// claim. Once the active one is served, the claims of its node may be its own.
+    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64, claims: &Claims) -> bool {
         let Some(active) = self.active.and_then(|key| self.get(key)) else { return false };
         let may_have_predecessor =
-            self.n_with_cancelled() > 1 || !active.was_served || has_claims && !active.has_resumed;
+            self.n_with_cancelled() > 1 || !active.was_served || claims.has_foreign(active.spec.id);
         may_have_predecessor && n_unacked > u64::from(active.unacked())
     }
 

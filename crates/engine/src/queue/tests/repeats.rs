@@ -287,11 +287,11 @@ fn successor_that_has_begun_waits_for_the_messages_that_a_returning_node_holds()
 }
 
 #[test]
-fn resumed_consumer_does_not_wait_for_its_own_claims() {
+fn resumed_consumer_does_not_wait_for_the_claims_of_its_own_node() {
     let mut bench = keeping_order();
     bench.publish(0..3);
     let held = [SeqRange { first: Seq::new(0, 0), n: 2 }];
-    bench.queue.claim(Holder { node: 1, consumer: None }, &held, bench.now, &mut bench.fx);
+    bench.queue.claim(Holder { node: 0, consumer: None }, &held, bench.now, &mut bench.fx);
     let resumed = Resumed { was_active: true, ..Resumed::default() };
     bench.queue.resume(spec(1), resumed, bench.now, &mut bench.fx).unwrap();
     assert_eq!(bench.take_numbers(1), [2]);

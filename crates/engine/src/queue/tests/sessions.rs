@@ -8,12 +8,13 @@ use crate::ids::{ConsumerId, QueueId, Seq, SeqRange};
 use crate::limits::{SESSION_INDEX_RUNS_MAX, SESSION_PAGE_MAX};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
+use crate::queue::delivery::work::claims::Holder;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
 use crate::queue::lookup::{DEFER_MS, Found, Lookup, LookupError, Progress};
 use crate::queue::storage::ops::encode::{read_ops, write_op};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
-use crate::queue::{Queue, Settlement};
+use crate::queue::{Queue, Settle, Settlement};
 use crate::record::{Body, NewRecord};
 use crate::session::{SessionAnswer, SessionCall, SessionClaim, SessionError, SessionNotice};
 use crate::settings::{EffectiveSettings, QueueSettings};
@@ -258,6 +259,28 @@ fn message_that_an_operator_has_taken_is_not_overtaken() {
     assert_eq!(bench.take_numbers(1), [-3]);
     bench.queue.release_held(&[Seq(1)], bench.now, &mut bench.fx);
     assert_eq!((bench.notices(), bench.take_numbers(2)), ("2=y".to_owned(), vec![2, 4]));
+}
+
+#[test]
+fn owner_waits_for_the_messages_that_a_returning_node_claims() {
+    for (node, how, expected) in [
+        (1, Settlement::Requeue, [vec![], vec![-2]]),
+        (1, Settlement::Ack, [vec![], vec![3]]),
+        // The owner's own node.
+        (0, Settlement::Ack, [vec![3], vec![]]),
+    ] {
+        let mut bench = bench();
+        bench.send(["x", "x", "x"]);
+        bench.consume(ConsumerSpec { prefetch: 1, ..claiming(1, Named("x")) });
+        assert_eq!(bench.take_numbers(1), [1]);
+        let range = SeqRange { first: Seq(1), n: 1 };
+        bench.queue.claim(Holder { node, consumer: None }, &[range], bench.now, &mut bench.fx);
+        bench.settle(1, 0, 1, Settlement::Ack);
+        let before = bench.take_numbers(1);
+        let settle = Settle { consumer: None, range, how };
+        bench.queue.settle_claimed(node, &settle, bench.now, &mut bench.fx);
+        assert_eq!([before, bench.take_numbers(1)], expected);
+    }
 }
 
 #[test]

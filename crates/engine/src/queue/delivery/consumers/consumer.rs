@@ -55,8 +55,6 @@ pub(in crate::queue) struct Consumer {
     pub(super) suspended: bool,
     /// Whether it has taken a message, from this leader or an earlier one.
     pub(in crate::queue::delivery) was_served: bool,
-    /// Whether it was served before a leader change or a reset of its node's connection.
-    pub(super) has_resumed: bool,
     /// Its rank by subscription time.
     pub(super) order: u64,
     /// Its read position in a stream. Stream consumers are never assigned messages.
@@ -84,7 +82,6 @@ impl Consumer {
             cancelled: false,
             suspended: false,
             was_served: false,
-            has_resumed: false,
             order,
             reader,
         }

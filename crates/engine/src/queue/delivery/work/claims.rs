@@ -23,6 +23,11 @@ pub struct Holder {
     pub consumer: Option<ConsumerId>,
 }
 
+impl Holder {
+    /// The bit position of the node's id within the ids of its connections and consumers.
+    pub const NODE_SHIFT: u32 = 48;
+}
+
 /// The claims on a queue's messages. Usually there are none.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Claims(Option<Box<Sets>>);
@@ -44,6 +49,19 @@ impl Claims {
     /// Whether a client of `node` has a claim.
     pub(in crate::queue) fn has(&self, node: u64) -> bool {
         self.0.iter().flat_map(|sets| sets.by_holder.keys()).any(|holder| holder.node == node)
+    }
+
+    /// Whether there is a claim from another node than the consumer's.
+    pub(in crate::queue) fn has_foreign(&self, consumer: ConsumerId) -> bool {
+        let mut holders = self.0.iter().flat_map(|sets| sets.by_holder.keys());
+        holders.any(|holder| holder.node != node_of(consumer))
+    }
+
+    /// Whether no client of the consumer's node has a claim on any of these messages.
+    pub(in crate::queue) fn are_foreign(&self, range: SeqRange, consumer: ConsumerId) -> bool {
+        let all = self.0.iter().flat_map(|sets| &sets.by_holder);
+        let mut own = all.filter(|(holder, _)| holder.node == node_of(consumer));
+        own.all(|(_, claimed)| parts_in(claimed, row(range)).is_empty())
     }
 
     /// Replaces a holder's claim.
@@ -138,6 +156,10 @@ impl Claims {
         sets.reserved.iter().for_each(|reserved| _ = rest.remove(reserved));
         seq_ranges(rest.iter())
     }
+}
+
+fn node_of(consumer: ConsumerId) -> u64 {
+    consumer.0 >> Holder::NODE_SHIFT
 }
 
 fn set_of(ranges: &[SeqRange]) -> RangeSet {

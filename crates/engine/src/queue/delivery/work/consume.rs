@@ -252,7 +252,7 @@ impl WorkDelivery {
     #[inline]
     fn awaits_predecessor(&self, log: &Log) -> bool {
         let awaits = |all: &Consumers| {
-            all.awaits_predecessor(log.messages.unacked().n, !self.backlog.claims.is_empty())
+            all.awaits_predecessor(log.messages.unacked().n, &self.backlog.claims)
         };
         log.behaviours.has(Behaviour::KeepsOrder) && self.consumers.as_deref().is_some_and(awaits)
     }

@@ -10,11 +10,12 @@
 mod index;
 pub(in crate::queue) mod updates;
 
-use super::index::ranks_of;
+use super::index::{position_of, ranks_of};
 use super::{Run, fetch_for_scan, run_of};
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::limits::SESSION_PAGE_MAX;
 use crate::queue::delivery::consumers::{ConsumerSpec, Consumers};
+use crate::queue::delivery::work::claims::Claims;
 use crate::queue::effects::Effects;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::session_states::SessionStates;
@@ -46,7 +47,7 @@ pub(in crate::queue) struct Sessions {
     notices: Vec<(ChannelKey, ConsumerId, SessionNotice)>,
     /// Whether consumers of an earlier leader may be missing, which own unknown sessions.
     pub(in crate::queue) awaits_owners: bool,
-    /// The ranks of the messages that an operator has fetched or holds. Their sessions wait.
+    /// The ranks of the messages that an operator or a former owner holds. Their sessions wait.
     aside: RangeSet,
     /// The last op that removed messages and must be written.
     last_removal: OpIndex,
@@ -270,6 +271,22 @@ impl Sessions {
     /// Makes the sessions of these outstanding messages wait until they are ready again or gone.
     pub(in crate::queue) fn set_aside(&mut self, range: SeqRange) {
         self.aside.insert(ranks_of(range));
+    }
+
+    /// Sets the reserved messages aside that a former owner holds. Its node can claim them after
+    /// the next owner has begun.
+    pub(in crate::queue) fn set_aside_for_former_owners(
+        &mut self,
+        range: SeqRange,
+        claims: &Claims,
+    ) {
+        for (ranks, id) in self.index.parts(ranks_of(range)) {
+            let part =
+                SeqRange { first: position_of(ranks.start), n: (ranks.end - ranks.start) as u32 };
+            if self.index.owner(id).is_some_and(|owner| claims.are_foreign(part, owner)) {
+                self.aside.insert(ranks);
+            }
+        }
     }
 
     #[inline(never)]
