@@ -17,7 +17,7 @@ pub(crate) const FILTER_BYTES_MAX: usize = 1024;
 pub(crate) const QOS2_UNCHECKED_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
 /// The completed QoS 2 deliveries that a session remembers although their queue still has messages
-/// at their positions, as after a restore. The oldest are then forgotten.
+/// at their positions, as after a restore. The oldest are then no longer stored.
 pub(crate) const COMPLETED_KEPT_MAX: usize = 4 * COMPLETED_MAX;
 
 /// The runs in the labels of a session's packet ids, beyond which the labels are replaced. A new

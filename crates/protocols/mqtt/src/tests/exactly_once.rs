@@ -280,6 +280,7 @@ fn completions_whose_positions_a_queue_has_reused_are_bounded() {
     assert!(all.take_request().is_some());
     all.on_answer(&Ok(Found::Numbers(vec![0])), 1);
     assert!(all.iter().map(|delivery| delivery.position).eq(1..=most));
+    assert!(all.repeatable().any(|delivery| delivery.position == 0), "its copy may be waiting");
 }
 
 #[test]

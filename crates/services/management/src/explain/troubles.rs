@@ -53,8 +53,8 @@ pub(crate) fn of_consumers(
     if let Some(wait) = &troubles.blocked_group {
         findings.push(Cause::DeadLettersWaiting.finding(
             format!("The {wait}."),
-            "Bind that exchange to a queue that is up and has room, or restart the members with \
-             another x-dead-letter-exchange.",
+            "Route the letter to another queue that is up and has room: add a binding, or restart \
+             the members with another x-dead-letter-exchange or x-dead-letter-routing-key.",
         ));
     }
     if n_ready > 0

@@ -81,7 +81,6 @@ struct Member {
     /// In [`Mode::Acks`], the offsets that it has yet to settle.
     unacked: RangeSet,
     /// In [`Mode::Acks`], it has processed all offsets below this one but those in `unacked`.
-    /// Otherwise its turn has begun there.
     next: u64,
     /// In the first member, the last result of [`Sharing::owner`].
     owner: Option<(Sharing, usize)>,
@@ -207,6 +206,10 @@ impl ConsumerGroups {
     pub(in crate::queue) fn forget_members(&mut self) {
         let Self { by_name, mut progress, letters, .. } = std::mem::take(self);
         for (group, members) in by_name {
+            if !members.iter().any(Member::acks) {
+                // It may have no offset, and the review then forgets its progress.
+                self.changed.insert(group.clone());
+            }
             for range in members.iter().flat_map(|member| member.unacked.iter()) {
                 progress.entry(group.clone()).or_default().mark_repeats(range);
             }
@@ -265,7 +268,7 @@ impl ConsumerGroups {
     }
 }
 
-/// The progress of members in [`Mode::Acks`].
+/// The progress of the members.
 impl ConsumerGroups {
     /// Records the deliveries that a consumer must settle, and the offset that it examines next.
     pub(in crate::queue) fn note_read(&mut self, id: ConsumerId, unacked: &[Delivery], next: u64) {
@@ -274,7 +277,7 @@ impl ConsumerGroups {
         };
         if !member.acks() {
             // It may store less than it has read, and a successor with acks then gets the rest.
-            return self.mark_repeats(&member.membership.group.clone(), member.next..next);
+            return self.mark_repeats(&member.membership.group.clone(), 0..next);
         }
         // Filtered messages count as settled, or each would split the settled runs.
         let mut from = member.next;

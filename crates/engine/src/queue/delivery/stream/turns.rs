@@ -171,7 +171,7 @@ impl StreamDelivery {
         let next = match log.tables.expect_stream().references.offset(group) {
             Some(stored) => stored.next(),
             None if self.groups.has_members(group) => 0,
-            // Such groups have no limit, so nothing of them may stay.
+            // Nothing limits the number of groups without an offset, so they keep no state.
             None => u64::MAX,
         };
         self.groups.forget_progress_below(group, next);
@@ -239,8 +239,8 @@ impl StreamDelivery {
         }
     }
 
-    /// Returns what the start of a new group meant when its first member asked for it. A turn can
-    /// come seconds later, and the messages in between are the group's.
+    /// Returns what the start of a new group meant when the earliest of its members with that
+    /// start subscribed. A turn can come seconds later, and the messages in between are theirs.
     fn as_at_subscription(&self, group: &str, first: Start) -> Start {
         if !matches!(first, Start::Next | Start::Last) {
             return first;
