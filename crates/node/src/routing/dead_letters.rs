@@ -207,7 +207,7 @@ impl DeadLetterRouter {
                 queue.log_mut().postpone_letter_for(position, ROOM_PAUSE_MS, now);
             });
         }
-        let has_id = self.state.peers().identifies_move(&queue, message.block.is_persistent(0))
+        let has_id = self.state.peers().identifies_move(message.block.is_persistent(0))
             && !Regression::MovesHaveNoIds.is_planted();
         let is_resent = queue.log().is_letter_resent(position);
         let id =
@@ -275,7 +275,7 @@ impl DeadLetterRouter {
         if let Some(source) = self.state.queues().closing(letter.queue) {
             let mut queue = source.queue.lock();
             lacking = queue.log_mut().take_last_targets(letter.position);
-            if self.state.peers().identifies_move(&queue, message.block.is_persistent(0)) {
+            if self.state.peers().identifies_move(message.block.is_persistent(0)) {
                 id = queue.log().last_letter_id(letter.position, turn.now);
             }
         }

@@ -21,7 +21,7 @@ use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::transfer::{Transfer, TransferBody};
 use leveret_cluster::wire::{Fragment, Frame, PeerFrame, Reassembly};
 use leveret_engine::command::Change;
-use leveret_engine::{Command, Queue, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::environment::{AppliedLevel, queue_format_at};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
@@ -378,11 +378,10 @@ impl Peers {
         queue_format_at(self.feature_level().0)
     }
 
-    /// Returns whether a message that moves from `source` to another queue gets a send id. One that
-    /// has no op does not outlive its leader, and a later message may get its position.
-    pub(crate) fn identifies_move(&self, source: &Queue, is_persistent: bool) -> bool {
-        self.feature_level() >= FeatureLevel::V4
-            && (is_persistent || source.log().logs_transient_messages())
+    /// Returns whether a message that moves to another queue gets a send id. On a standalone
+    /// broker, a later message may get the position of a transient one.
+    pub(crate) fn identifies_move(&self, is_persistent: bool) -> bool {
+        self.feature_level() >= FeatureLevel::V4 && (is_persistent || self.membership.is_some())
     }
 
     /// Returns the epoch in which this node leads a queue, or 0.

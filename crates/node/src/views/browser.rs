@@ -135,9 +135,7 @@ impl QueueBrowser {
         let peers = self.state.peers();
         let moved = Moved { epoch: peers.own_epoch(queue).0, arrived_at: *message.arrived.start() };
         let id = SendId::of_move(queue, message.cursor.seq, number, moved);
-        let source = self.state.queues().get(queue)?;
-        let has_id = peers.identifies_move(&source.queue.lock(), message.record.persistent());
-        has_id.then_some(id)
+        peers.identifies_move(message.record.persistent()).then_some(id)
     }
 
     /// Returns the state of a message, or `None` if it has left its queue.

@@ -170,12 +170,6 @@ impl Log {
         self.parked.is_resend(position)
     }
 
-    /// Returns whether the queue's log, and so a later leader, has its transient messages too.
-    #[must_use]
-    pub fn logs_transient_messages(&self) -> bool {
-        self.replica.is_replicated()
-    }
-
     /// Returns the id by which targets recognise the repeats of a letter that was just handed out,
     /// or `None` if the hand-out is void. The queue is led in `epoch`.
     pub fn letter_id(&mut self, position: Seq, epoch: u64, now: Timestamp) -> Option<SendId> {

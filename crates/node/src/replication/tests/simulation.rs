@@ -179,6 +179,11 @@ fn mqtt_successor_waits_for_the_messages_that_a_paused_node_claims_late() {
 }
 
 #[test]
+fn transient_letter_arrives_once_although_its_queue_becomes_a_quorum_queue() {
+    assert_eq!(simulate(&Case::of(1_799_123_645_417), false).violation, None);
+}
+
+#[test]
 fn cancelled_member_keeps_its_turn_when_its_node_stops_leading() {
     for case in [
         "1798997845443:Amqp10,Cancel,MoveLeader,StreamGroups,StreamQueue:9,18,24,26,46,56,92",
