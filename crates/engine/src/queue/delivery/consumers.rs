@@ -13,7 +13,6 @@ use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::Settle;
 use crate::queue::delivery::grant::Watch;
 use crate::queue::delivery::reader::Reader;
-use crate::queue::delivery::work::claims::Claims;
 use crate::queue::log::Log;
 use crate::queue::ranges::positions;
 use crate::queue::storage::paging::HeadNeed;
@@ -498,10 +497,14 @@ impl Consumers {
     /// Whether some of the queue's `n_unacked` messages belong to a predecessor of the single
     /// active consumer. Another consumer may hold them, or a client that the queue knows by a
     /// claim. Once the active one is served, the claims of its node may be its own.
-    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64, claims: &Claims) -> bool {
+    pub(in crate::queue) fn awaits_predecessor(
+        &self,
+        n_unacked: u64,
+        has_foreign_claims: impl FnOnce(ConsumerId) -> bool,
+    ) -> bool {
         let Some(active) = self.active.and_then(|key| self.get(key)) else { return false };
         let may_have_predecessor =
-            self.n_with_cancelled() > 1 || !active.was_served || claims.has_foreign(active.spec.id);
+            self.n_with_cancelled() > 1 || !active.was_served || has_foreign_claims(active.spec.id);
         may_have_predecessor && n_unacked > u64::from(active.unacked())
     }
 

@@ -252,7 +252,9 @@ impl WorkDelivery {
     #[inline]
     fn awaits_predecessor(&self, log: &Log) -> bool {
         let awaits = |all: &Consumers| {
-            all.awaits_predecessor(log.messages.unacked().n, &self.backlog.claims)
+            all.awaits_predecessor(log.messages.unacked().n, |id| {
+                self.backlog.claims.has_foreign(id)
+            })
         };
         log.behaviours.has(Behaviour::KeepsOrder) && self.consumers.as_deref().is_some_and(awaits)
     }
