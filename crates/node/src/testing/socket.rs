@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 
 use leveret_engine::Timestamp;
-use leveret_frontend::Peer;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::{ConnectionState, Peer};
 
 use crate::client::{ClientSession, OutputState};
 use crate::node::Node;
@@ -58,6 +58,7 @@ trait AnyTask {
     fn wake(&self);
     fn wants_read(&self, now: Timestamp) -> bool;
     fn has_pending_input(&self) -> bool;
+    fn is_closing(&self) -> bool;
     fn disconnect(&mut self, now: Timestamp);
 }
 
@@ -141,6 +142,11 @@ impl Socket {
     /// Returns whether the node would now read the end of the input, if its client had closed it.
     pub(crate) fn is_at_end(&self, now: Timestamp) -> bool {
         !self.is_blocked() && self.task.wants_read(now)
+    }
+
+    /// Returns whether the node has begun to close the connection, which the client may not know.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.task.is_closing()
     }
 
     /// Returns whether the server would run the connection's task now.
@@ -260,6 +266,10 @@ impl<P: Protocol> AnyTask for Task<P> {
 
     fn wants_read(&self, now: Timestamp) -> bool {
         self.session.wants_read(now)
+    }
+
+    fn is_closing(&self) -> bool {
+        self.session.protocol().state() == ConnectionState::Closing
     }
 
     fn has_pending_input(&self) -> bool {

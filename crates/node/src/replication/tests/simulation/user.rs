@@ -353,6 +353,10 @@ impl User {
         if self.is_closed {
             return true;
         }
+        if self.line.style.protocol == Protocol::Stomp && self.line.socket.is_closing() {
+            // The deliveries return at once, while the ERROR waits for the earlier receipts.
+            self.consuming.drop_deliveries(scene);
+        }
         if is_read {
             self.consuming.note_input_is_read();
         }
