@@ -284,6 +284,19 @@ fn owner_waits_for_the_messages_that_a_returning_node_claims() {
 }
 
 #[test]
+fn owner_that_resumes_after_the_claim_of_another_node_waits_for_it() {
+    let mut bench = bench();
+    bench.send(["x", "x"]);
+    let held = [SeqRange { first: Seq(0), n: 1 }];
+    bench.queue.claim(Holder { node: 1, consumer: None }, &held, bench.now, &mut bench.fx);
+    let owner = claiming(1, SessionClaim::Owned("x"));
+    bench.queue.resume(owner, Resumed::default(), bench.now, &mut bench.fx).unwrap();
+    assert!(bench.take(1).is_empty());
+    bench.queue.end_claims(|_| true, bench.now, &mut bench.fx);
+    assert_eq!(bench.take_numbers(1), [-1, 2]);
+}
+
+#[test]
 fn large_session_hides_no_other_but_a_full_index_does_until_it_has_room() {
     let mut bench = bench();
     bench.send(std::iter::repeat_n("large", 4 * SESSION_INDEX_RUNS_MAX).chain(["late"]));

@@ -277,6 +277,7 @@ impl ConsumerGroups {
         };
         if !member.acks() {
             // It may store less than it has read, and a successor with acks then gets the rest.
+            // Marking all earlier offsets keeps it to one range.
             return self.mark_repeats(&member.membership.group.clone(), 0..next);
         }
         // Filtered messages count as settled, or each would split the settled runs.

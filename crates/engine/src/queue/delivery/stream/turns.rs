@@ -239,8 +239,8 @@ impl StreamDelivery {
         }
     }
 
-    /// Returns what the start of a new group meant when the earliest of its members with that
-    /// start subscribed. A turn can come seconds later, and the messages in between are theirs.
+    /// Resolves the start of a new group as of the earliest subscription with that start. The first
+    /// turn can come seconds later, and must not skip the messages in between.
     fn as_at_subscription(&self, group: &str, first: Start) -> Start {
         if !matches!(first, Start::Next | Start::Last) {
             return first;

@@ -268,9 +268,6 @@ impl Backlog {
         if !self.claims.is_empty() && log.replica.is_leader() {
             for range in self.claims.reserve_ready(&log.messages) {
                 log.transition(range, Transition::Outstanding(Taker::Claim), self);
-                if let Some(sessions) = self.groups.sessions_mut() {
-                    sessions.set_aside_for_former_owners(range, &self.claims);
-                }
             }
         }
     }

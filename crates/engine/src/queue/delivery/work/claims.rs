@@ -64,6 +64,10 @@ impl Claims {
         own.all(|(_, claimed)| parts_in(claimed, row(range)).is_empty())
     }
 
+    pub(in crate::queue) fn reserved(&self) -> Vec<SeqRange> {
+        seq_ranges(self.0.iter().flat_map(|sets| sets.reserved.iter()))
+    }
+
     /// Replaces a holder's claim.
     pub(in crate::queue) fn set(&mut self, holder: Holder, held: &[SeqRange]) {
         self.0.get_or_insert_default().by_holder.insert(holder, set_of(held));
