@@ -62,8 +62,21 @@ impl Health {
 
     /// Takes the time that frames need to each peer and back. A node that cannot deliver reports
     /// its slow links as cut until they are fast again, so that its queues fail over.
+    ///
+    /// Leases come from the Raft leader. While that is near, no slow link is to blame: the node
+    /// may have been fenced for another reason, and the report would keep it out.
     #[doc(hidden)]
-    pub fn note_round_trips(&self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
+    pub fn note_round_trips(
+        &self,
+        raft_leader: Option<NodeId>,
+        round_trip: impl Fn(NodeId) -> Option<Duration>,
+    ) {
+        let me = self.peers.membership().map(|me| me.node);
+        let is_near =
+            |node| Some(node) == me || round_trip(node).is_some_and(|it| it < SLOW_ROUND_TRIP);
+        if raft_leader.is_some_and(is_near) {
+            return self.slow_links.lock().clear();
+        }
         let deliveries = *self.deliveries.lock();
         let cannot_deliver = deliveries.has_long_outage() || deliveries.is_unreliable();
         for peer in self.linked_peers() {

@@ -228,3 +228,20 @@ fn node_too_distant_for_a_lease_is_paused_until_its_links_are_fast() {
     world.run_for(30_000);
     assert_eq!(troubles(&world), []);
 }
+
+#[test]
+fn fenced_node_returns_beside_a_slow_link_that_does_not_delay_its_leases() {
+    for (fenced, distant) in [(1, 2), (1, 0), (0, 2)] {
+        let (mut world, _) = cluster(3, 1);
+        for other in (0..3).filter(|at| *at != distant) {
+            world.impair_link(distant, other, Impairment::RoundTrip(1_000));
+        }
+        world.run_for(20_000);
+        assert_eq!(troubles(&world), []);
+        world.hang(fenced, 10_000);
+        world.run_for(40_000);
+        assert_eq!(count(&world, distant, ClusterEvent::NodeDown), 1);
+        assert_eq!(troubles(&world), [], "{distant} is distant, and {fenced} was fenced");
+        assert!(world.node(fenced).unwrap().state().may_deliver(world.time()));
+    }
+}

@@ -86,7 +86,8 @@ fn relay(
     while !renewed_at.is_closed() {
         let until = consensus.lease_until();
         let now = clock.now();
-        node.health().note_round_trips(|peer| Some(transport.link_timing(peer)?.round_trip));
+        let round_trip = |peer| Some(transport.link_timing(peer)?.round_trip);
+        node.health().note_round_trips(consensus.status().leader, round_trip);
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);
         }

@@ -11,6 +11,7 @@ use leveret_store::MessageStore;
 use rand::Rng;
 
 use super::{Event, Process, World};
+use crate::health::SLOW_ROUND_TRIP;
 use crate::testing::consensus::Proposal;
 
 /// The acknowledgement of a heartbeat.
@@ -99,7 +100,8 @@ impl World {
                         let to = self.machines.iter().position(|it| it.id == peer)?;
                         Some(self.round_trip(of, to))
                     };
-                    health.note_round_trips(round_trip);
+                    let leader = self.raft_leader().map(|at| self.machines[at].id);
+                    health.note_round_trips(leader, round_trip);
                     self.controller.report(
                         machine.id,
                         process.incarnation,
@@ -199,15 +201,27 @@ impl World {
     }
 
     /// Returns the time that slow links add to a heartbeat or proposal of a machine, in
-    /// milliseconds: a round trip to the Raft leader, and one from there to a majority. The first
-    /// machine that reaches Raft is its leader.
+    /// milliseconds: a round trip to the Raft leader, and one from there to a majority.
     fn raft_call_ms(&self, of: usize) -> u64 {
-        let is_voting = |at: &usize| self.node(*at).is_some() && !self.machines[*at].away;
-        let voters = Vec::from_iter((0..self.len()).filter(is_voting));
-        let Some(&leader) = voters.first() else { return 0 };
-        let round_trip_ms = |at: &usize| self.network.round_trip_ms(leader, *at);
-        let mut round_trips = Vec::from_iter(voters.iter().map(round_trip_ms));
+        let Some(leader) = self.raft_leader() else { return 0 };
+        self.network.round_trip_ms(leader, of) + self.majority_round_trip_ms(leader)
+    }
+
+    /// Returns the first machine that reaches Raft. One that is too distant makes way if it can.
+    fn raft_leader(&self) -> Option<usize> {
+        let is_distant =
+            |at: &usize| Duration::from_millis(self.majority_round_trip_ms(*at)) >= SLOW_ROUND_TRIP;
+        self.voters().min_by_key(is_distant)
+    }
+
+    fn majority_round_trip_ms(&self, from: usize) -> u64 {
+        let round_trip_ms = |to| self.network.round_trip_ms(from, to);
+        let mut round_trips = Vec::from_iter(self.voters().map(round_trip_ms));
         round_trips.sort_unstable();
-        round_trip_ms(&of) + round_trips[voters.len() / 2]
+        round_trips[round_trips.len() / 2]
+    }
+
+    fn voters(&self) -> impl Iterator<Item = usize> {
+        (0..self.len()).filter(|at| self.node(*at).is_some() && !self.machines[*at].away)
     }
 }
