@@ -109,6 +109,7 @@ fn complete<B: Broker>(
     if !run_requests(commit, RequestRun::Apply, cx)? {
         return Ok(false);
     }
+    deliveries::forget_deleted(&mut commit.work, cx.broker);
     deliveries::settle(commit.id, &mut commit.work, sessions, cx)?;
     Ok(true)
 }
@@ -116,6 +117,7 @@ fn complete<B: Broker>(
 /// Renews the locks of the deliveries, and while messages are unconfirmed also those of the
 /// requests. The last step reports a lock that is lost nonetheless.
 fn renew<B: Broker>(commit: &mut Commit, sessions: &mut Sessions, cx: &mut Context<'_, B>) {
+    deliveries::forget_deleted(&mut commit.work, cx.broker);
     commit.renew_at = deliveries::renew(&commit.work, sessions, cx).ok();
     if is_storing(commit) && commit.n_started == commit.work.requests.len() {
         commit.n_started = commit.work.requests.partition_point(|staged| !staged.has_lock);

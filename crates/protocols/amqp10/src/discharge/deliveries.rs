@@ -27,18 +27,25 @@ pub(super) fn renew<B: Broker>(
     cx: &mut Context<'_, B>,
 ) -> Handled<Timestamp> {
     let mut pause_ms = RENEWAL_MS_MAX;
-    for DeliveryKey { link, tag } in work.settlements.keys() {
+    for DeliveryKey { link, tag, queue } in work.settlements.keys() {
         let (feed, stats) = sessions.feed_of(*link).ok_or_else(|| cx.shared.delivery_lost())?;
         if let Some(locking) = &mut feed.plan.locking
             && let Some(session) = &mut locking.session
         {
-            session.renew(feed.credit.queue(), &*cx.broker, cx.now)?;
+            session.renew(*queue, &*cx.broker, cx.now)?;
         }
         let renewed = feed.credit.subscriber.renew_lock(*tag, &mut cx.for_subscriber(stats));
         let until = renewed.ok_or_else(|| cx.shared.delivery_lost())?;
         pause_ms = pause_ms.min(until.since(cx.now).div_ceil(2));
     }
     Ok(cx.now.plus(pause_ms))
+}
+
+/// Drops the settlements whose queues are deleted. Their deliveries cannot return, so they must not
+/// fail a commit that has passed its check.
+pub(super) fn forget_deleted<B: Broker>(work: &mut Work, broker: &B) {
+    let topology = broker.topology();
+    work.settlements.retain(|delivery, _| topology.queue_by_id(delivery.queue).is_some());
 }
 
 /// Applies the settlements. Those that fail stay in `work`, and the first is reported.
@@ -67,7 +74,7 @@ pub(super) fn settle<B: Broker>(
 }
 
 fn settle_one<B: Broker>(
-    DeliveryKey { link, tag }: DeliveryKey,
+    DeliveryKey { link, tag, .. }: DeliveryKey,
     plan: &SettlementPlan,
     sessions: &mut Sessions,
     cx: &mut Context<'_, B>,
@@ -89,7 +96,7 @@ pub(super) fn roll_back<B: Broker>(
     sessions: &mut Sessions,
     cx: &mut Context<'_, B>,
 ) {
-    for (DeliveryKey { link, tag }, staged) in work.take_settlements() {
+    for (DeliveryKey { link, tag, .. }, staged) in work.take_settlements() {
         if staged.unsettled_id.is_none()
             && let Some((feed, stats)) = sessions.feed_of(link)
         {

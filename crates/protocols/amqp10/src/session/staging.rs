@@ -80,7 +80,7 @@ impl Amqp10Session {
         else {
             unreachable!("the deliveries of a link end with it");
         };
-        let delivery = DeliveryKey { link, tag };
+        let delivery = DeliveryKey { link, tag, queue: feed.credit.queue() };
         let result = staged.and_then(|staged| stage(id, delivery, staged, feed, cx));
         if let Err(fault) = &result {
             cx.shared.transactions.fail(id, fault);

@@ -395,6 +395,21 @@ fn deleted_queue_fails_the_commit_before_any_message_is_stored() {
 }
 
 #[test]
+fn commit_succeeds_if_the_queue_of_a_delivery_is_deleted_after_the_check() {
+    let mut world = relay(&[]);
+    world.node.turn_bytes_max = 1;
+    let id = world.begin();
+    world.accept_in(&id, 0);
+    world.send_in(&id, TO_OUT, &text("a"));
+    world.send_in(&id, TO_OUT, &text("b"));
+    assert_eq!(world.commit(&id), NONE);
+    world.delete_queue("q");
+    world.give_turn();
+    assert_eq!(world.responses(), [ACCEPTED]);
+    assert_eq!(world.depth("out"), (2, 0));
+}
+
+#[test]
 fn commit_is_checked_again_after_waiting_for_its_first_turn() {
     let mut world = relay(&[]);
     let id = world.begin();

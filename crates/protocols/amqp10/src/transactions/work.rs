@@ -14,7 +14,7 @@ use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::{ClientState, Staged, StagedMessages, StagingFailure};
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::Sections;
-use leveret_model::{ChannelKey, NewRecord, Timestamp};
+use leveret_model::{ChannelKey, NewRecord, QueueId, Timestamp};
 
 use crate::dialect::SettlementPlan;
 use crate::dialect::service_bus::{Bus, Request};
@@ -51,6 +51,8 @@ pub(crate) struct Work {
 pub(crate) struct DeliveryKey {
     pub(crate) link: ChannelKey,
     pub(crate) tag: u64,
+    /// The queue of the link, which is still needed when that has ended.
+    pub(crate) queue: QueueId,
 }
 
 #[derive(Debug)]

@@ -196,6 +196,27 @@ fn send_to_a_deleted_queue_fails_the_commit() {
 }
 
 #[test]
+fn commit_succeeds_if_the_queue_of_a_lock_is_deleted_after_the_check() {
+    for is_by_token in [false, true] {
+        let (mut world, token) = relay();
+        world.node.turn_bytes_max = 1;
+        let id = world.begin();
+        if is_by_token {
+            manage_in(&mut world, &id, "update-disposition", &completion(token));
+        } else {
+            world.accept_in(&id, 1);
+        }
+        world.send_in(&id, TO_OUT, &text("a"));
+        world.send_in(&id, TO_OUT, &text("b"));
+        assert!(world.commit(&id).is_empty());
+        world.delete_queue("q");
+        world.give_turn();
+        assert_eq!(world.responses(), [ACCEPTED], "by token: {is_by_token}");
+        assert_eq!(world.depth("out"), (2, 0));
+    }
+}
+
+#[test]
 fn dead_lettering_waits_for_the_commit() {
     let (mut world, _) = relay();
     let id = world.begin();
