@@ -297,6 +297,36 @@ fn owner_that_resumes_after_the_claim_of_another_node_waits_for_it() {
 }
 
 #[test]
+fn owner_waits_for_a_foreign_claim_next_to_one_of_its_own_node() {
+    let mut bench = bench();
+    bench.send(["x", "x", "x"]);
+    for (node, first) in [(0, Seq(1)), (1, Seq(0))] {
+        let held = [SeqRange { first, n: 1 }];
+        bench.queue.claim(Holder { node, consumer: None }, &held, bench.now, &mut bench.fx);
+    }
+    let owner = claiming(1, SessionClaim::Owned("x"));
+    bench.queue.resume(owner, Resumed::default(), bench.now, &mut bench.fx).unwrap();
+    assert!(bench.take(1).is_empty());
+    bench.queue.end_claims(|holder| holder.node == 1, bench.now, &mut bench.fx);
+    assert_eq!(bench.take_numbers(1), [-1, 3]);
+}
+
+#[test]
+fn owner_goes_on_once_its_node_has_renewed_its_claim() {
+    let mut bench = bench();
+    bench.send(["x"]);
+    let (holder, held) = (Holder { node: 0, consumer: None }, [SeqRange { first: Seq(0), n: 1 }]);
+    bench.queue.claim(holder, &held, bench.now, &mut bench.fx);
+    let owner = claiming(1, SessionClaim::Owned("x"));
+    bench.queue.resume(owner, Resumed::default(), bench.now, &mut bench.fx).unwrap();
+    bench.queue.forget_claims();
+    bench.send(["x"]);
+    assert!(bench.take(1).is_empty(), "a former owner may hold the first message");
+    bench.queue.claim(holder, &held, bench.now, &mut bench.fx);
+    assert_eq!(bench.take_numbers(1), [2]);
+}
+
+#[test]
 fn large_session_hides_no_other_but_a_full_index_does_until_it_has_room() {
     let mut bench = bench();
     bench.send(std::iter::repeat_n("large", 4 * SESSION_INDEX_RUNS_MAX).chain(["late"]));

@@ -237,6 +237,11 @@ impl Backlog {
         while consumers.any_in_turn() {
             consumers.serve_next(|consumer| {
                 let id = consumer.spec.id;
+                let sessions = self.groups.expect_sessions();
+                if sessions.awaits_former_owner(id, &self.claims) {
+                    sessions.retry(id);
+                    return true;
+                }
                 let want = consumer.room();
                 while let Some(head) = self.groups.expect_sessions().next(id, &log.messages) {
                     match self.deliverable_part(log, head, want, expired_by, fx) {

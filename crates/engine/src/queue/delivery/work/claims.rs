@@ -57,15 +57,20 @@ impl Claims {
         holders.any(|holder| holder.node != node_of(consumer))
     }
 
-    /// Whether no client of the consumer's node has a claim on any of these messages.
-    pub(in crate::queue) fn are_foreign(&self, range: SeqRange, consumer: ConsumerId) -> bool {
-        let all = self.0.iter().flat_map(|sets| &sets.by_holder);
-        let mut own = all.filter(|(holder, _)| holder.node == node_of(consumer));
-        own.all(|(_, claimed)| parts_in(claimed, row(range)).is_empty())
-    }
-
-    pub(in crate::queue) fn reserved(&self) -> Vec<SeqRange> {
-        seq_ranges(self.0.iter().flat_map(|sets| sets.reserved.iter()))
+    /// Whether any of these messages is reserved, and neither the consumer nor its node claims it.
+    pub(in crate::queue) fn is_any_reserved_for_others(
+        &self,
+        range: SeqRange,
+        consumer: ConsumerId,
+    ) -> bool {
+        let Some(sets) = &self.0 else { return false };
+        let mut rest = RangeSet::new();
+        parts_in(&sets.reserved, row(range)).into_iter().for_each(|part| rest.insert(part));
+        let own = [Some(consumer), None].map(|it| Holder { node: node_of(consumer), consumer: it });
+        for claimed in own.iter().filter_map(|holder| sets.by_holder.get(holder)) {
+            parts_in(claimed, row(range)).into_iter().for_each(|part| _ = rest.remove(part));
+        }
+        !rest.is_empty()
     }
 
     /// Replaces a holder's claim.

@@ -191,7 +191,10 @@ impl WorkDelivery {
         is_hidden: bool,
     ) -> bool {
         if let Some(sessions) = self.backlog.groups.sessions() {
-            return is_hidden || sessions.may_deliver_to(consumer.spec.id, &log.messages);
+            let id = consumer.spec.id;
+            return is_hidden
+                || sessions.may_deliver_to(id, &log.messages)
+                    && !sessions.awaits_former_owner(id, &self.backlog.claims);
         }
         consumer.is_in_turn()
             && log.messages.ready().n > 0

@@ -134,9 +134,6 @@ impl WorkDelivery {
         let sessions = self.backlog.groups.expect_sessions();
         let unread = sessions.scan(&log.messages);
         sessions.grant(consumers, &log.messages, &log.ops);
-        for range in self.backlog.claims.reserved() {
-            sessions.set_aside_for_former_owners(range, &self.backlog.claims);
-        }
         if log.replica.may_deliver() && !log.ops.waits_for_hidden() {
             self.backlog.serve_owners(log, consumers, expired_by, fx);
         }

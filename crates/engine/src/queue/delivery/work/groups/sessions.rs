@@ -47,7 +47,7 @@ pub(in crate::queue) struct Sessions {
     notices: Vec<(ChannelKey, ConsumerId, SessionNotice)>,
     /// Whether consumers of an earlier leader may be missing, which own unknown sessions.
     pub(in crate::queue) awaits_owners: bool,
-    /// The ranks of the messages that an operator or a former owner holds. Their sessions wait.
+    /// The ranks of the messages that an operator has fetched or holds. Their sessions wait.
     aside: RangeSet,
     /// The last op that removed messages and must be written.
     last_removal: OpIndex,
@@ -212,6 +212,17 @@ impl Sessions {
         self.index.woken.insert(owner);
     }
 
+    /// Whether a former owner may hold a message of a consumer's session. Its node can claim one
+    /// after the next owner has begun.
+    pub(in crate::queue) fn awaits_former_owner(&self, owner: ConsumerId, claims: &Claims) -> bool {
+        let Some(id) = self.of(owner).filter(|_| !claims.is_empty()) else { return false };
+        self.index.unsettled(id).any(|ranks| {
+            let range =
+                SeqRange { first: position_of(ranks.start), n: (ranks.end - ranks.start) as u32 };
+            claims.is_any_reserved_for_others(range, owner)
+        })
+    }
+
     /// Returns the next messages of a consumer's session.
     pub(in crate::queue) fn next(&self, consumer: ConsumerId, levels: &[Level]) -> Option<Run> {
         let id = self.of(consumer)?;
@@ -271,22 +282,6 @@ impl Sessions {
     /// Makes the sessions of these outstanding messages wait until they are ready again or gone.
     pub(in crate::queue) fn set_aside(&mut self, range: SeqRange) {
         self.aside.insert(ranks_of(range));
-    }
-
-    /// Sets the reserved messages aside that a former owner holds. Its node can claim them after
-    /// the next owner has begun.
-    pub(in crate::queue) fn set_aside_for_former_owners(
-        &mut self,
-        range: SeqRange,
-        claims: &Claims,
-    ) {
-        for (ranks, id) in self.index.parts(ranks_of(range)) {
-            let part =
-                SeqRange { first: position_of(ranks.start), n: (ranks.end - ranks.start) as u32 };
-            if self.index.owner(id).is_some_and(|owner| claims.are_foreign(part, owner)) {
-                self.aside.insert(ranks);
-            }
-        }
     }
 
     #[inline(never)]

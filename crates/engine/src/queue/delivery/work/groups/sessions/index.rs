@@ -70,6 +70,10 @@ impl SessionIndex {
         self.sessions.get(id).is_some_and(|session| !session.unsettled.is_empty())
     }
 
+    pub(super) fn unsettled(&self, id: &str) -> impl Iterator<Item = Range<Rank>> {
+        self.sessions.get(id).into_iter().flat_map(|session| session.unsettled.iter())
+    }
+
     /// Whether the session of every unacknowledged message is known, as far as the index has room.
     pub(super) fn knows_unsettled(&self, levels: &[Level]) -> bool {
         let is_known =
