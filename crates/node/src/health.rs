@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::RaftStatus;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::liveness::{HealthReport, Partitions};
 use leveret_cluster::metadata::NodeState as Liveness;
@@ -63,18 +64,25 @@ impl Health {
     /// Takes the time that frames need to each peer and back. A node that cannot deliver reports
     /// its slow links as cut until they are fast again, so that its queues fail over.
     ///
-    /// Leases come from the Raft leader. While that is near, no slow link is to blame: the node
-    /// may have been fenced for another reason, and the report would keep it out.
+    /// A node whose leases take no slow link reports none. It may have been fenced for another
+    /// reason, and would stay so for as long as any peer is distant.
     #[doc(hidden)]
     pub fn note_round_trips(
         &self,
-        raft_leader: Option<NodeId>,
+        raft: &RaftStatus,
         round_trip: impl Fn(NodeId) -> Option<Duration>,
     ) {
         let me = self.peers.membership().map(|me| me.node);
         let is_near =
             |node| Some(node) == me || round_trip(node).is_some_and(|it| it < SLOW_ROUND_TRIP);
-        if raft_leader.is_some_and(is_near) {
+        let n_near_voters = raft.voters.iter().filter(|voter| is_near(**voter)).count();
+        // A follower's leases come from the Raft leader, and the leader's from a majority.
+        let has_fast_leases = if raft.leader == me {
+            2 * n_near_voters > raft.voters.len()
+        } else {
+            raft.leader.is_some_and(is_near)
+        };
+        if has_fast_leases {
             return self.slow_links.lock().clear();
         }
         let deliveries = *self.deliveries.lock();

@@ -1,5 +1,8 @@
 //! Tests that whole nodes keep serving through a partial partition or a stalled disk.
 
+use std::time::Duration;
+
+use leveret_cluster::RaftStatus;
 use leveret_cluster::metadata::{FeatureLevel, NodeRole};
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::{ParameterValue, QueueId, Table};
@@ -243,5 +246,23 @@ fn fenced_node_returns_beside_a_slow_link_that_does_not_delay_its_leases() {
         assert_eq!(count(&world, distant, ClusterEvent::NodeDown), 1);
         assert_eq!(troubles(&world), [], "{distant} is distant, and {fenced} was fenced");
         assert!(world.node(fenced).unwrap().state().may_deliver(world.time()));
+    }
+}
+
+#[test]
+fn raft_leader_without_a_lease_reports_its_slow_links_unless_a_majority_is_near() {
+    for (round_trips_ms, n_linked) in [([0, 0, 2_300], 2), ([0, 2_300, 2_300], 0)] {
+        let (world, _) = cluster(3, 1);
+        let voters = Vec::from_iter((0..3).map(|at| world.id(at)));
+        let raft = RaftStatus { leader: Some(world.id(0)), voters };
+        let round_trip = |peer| {
+            let at = raft.voters.iter().position(|voter| *voter == peer)?;
+            Some(Duration::from_millis(round_trips_ms[at]))
+        };
+        let health = world.node(0).unwrap().health();
+        let later = world.time().plus(10_000);
+        health.report(later);
+        health.note_round_trips(&raft, round_trip);
+        assert_eq!(health.report(later).linked.len(), n_linked);
     }
 }

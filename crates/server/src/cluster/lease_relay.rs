@@ -87,7 +87,7 @@ fn relay(
         let until = consensus.lease_until();
         let now = clock.now();
         let round_trip = |peer| Some(transport.link_timing(peer)?.round_trip);
-        node.health().note_round_trips(consensus.status().leader, round_trip);
+        node.health().note_round_trips(&consensus.status(), round_trip);
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);
         }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::LogCommand;
 use leveret_cluster::liveness::{HEARTBEAT_MS, LEASE_MS};
 use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::{LogCommand, RaftStatus};
 use leveret_engine::Timestamp;
 use leveret_store::MessageStore;
 use rand::Rng;
@@ -100,8 +100,7 @@ impl World {
                         let to = self.machines.iter().position(|it| it.id == peer)?;
                         Some(self.round_trip(of, to))
                     };
-                    let leader = self.raft_leader().map(|at| self.machines[at].id);
-                    health.note_round_trips(leader, round_trip);
+                    health.note_round_trips(&self.raft_status(), round_trip);
                     self.controller.report(
                         machine.id,
                         process.incarnation,
@@ -205,6 +204,11 @@ impl World {
     fn raft_call_ms(&self, of: usize) -> u64 {
         let Some(leader) = self.raft_leader() else { return 0 };
         self.network.round_trip_ms(leader, of) + self.majority_round_trip_ms(leader)
+    }
+
+    fn raft_status(&self) -> RaftStatus {
+        let id = |at: usize| self.machines[at].id;
+        RaftStatus { leader: self.raft_leader().map(id), voters: self.voters().map(id).collect() }
     }
 
     /// Returns the first machine that reaches Raft. One that is too distant makes way if it can.
