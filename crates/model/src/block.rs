@@ -299,6 +299,9 @@ impl Block {
     #[doc(hidden)]
     #[inline]
     pub fn make_persistent(&mut self) {
+        if self.all_persistent() {
+            return;
+        }
         for at in 0..self.len() {
             if !self.is_persistent(at) && !self.is_hole(at) {
                 let span = self.span(at);

@@ -2,7 +2,8 @@
 //! block is paged out, and the merging of small blocks before a flush.
 //!
 //! A chunk holds every record of its block that was live at the flush, including transient ones.
-//! The queue's checkpoint lists which of them survive a restart.
+//! The queue's checkpoint lists which of them survive a restart. A chunk is not rewritten when its
+//! messages become persistent, so a read sets the flags of its records from the slot.
 
 use super::arrival::Arrival;
 use super::slot::{Durability, Slot};
@@ -275,7 +276,7 @@ impl Slot {
     /// Decodes the bytes of the slot's chunk, and checks that they hold its live messages.
     pub(in crate::queue) fn decode(&self, priority: u8, data: &Bytes) -> Result<Block, Corrupt> {
         let mut reader = Reader::sharing(data);
-        let (first, block) = read_chunk(&mut reader, None)?;
+        let (first, mut block) = read_chunk(&mut reader, None)?;
         if first != Seq::new(priority, self.first) {
             return Err(reader.corrupt("chunk starts at the wrong position"));
         }
@@ -285,6 +286,9 @@ impl Slot {
         let missing = |record: &u32| block.is_hole(*record) && !self.is_done(*record);
         if block.holes() > 0 && (self.done_below..self.n).any(|record| missing(&record)) {
             return Err(reader.corrupt("chunk lacks a live message"));
+        }
+        if self.kind == Durability::Persistent {
+            block.make_persistent();
         }
         Ok(block)
     }

@@ -6,6 +6,7 @@
 use super::chunk::read_chunk;
 use super::level::Level;
 use super::ops::ReturnCounts;
+use super::slot::Durability;
 use crate::block::Block;
 use crate::ids::Seq;
 #[cfg(doc)]
@@ -30,6 +31,8 @@ pub struct Slice {
     content: Content,
     runs: Vec<Run>,
     arrived: RangeInclusive<Timestamp>,
+    /// Whether all messages are persistent, whatever their chunk says.
+    is_persistent: bool,
     from_stream: bool,
 }
 
@@ -139,7 +142,16 @@ fn first_slice(listing: Listing<'_>, mut range: Range<u64>, from_stream: bool) -
         };
         let latest = slots.next().map_or(level.last_arrival, |next| next.arrived_at());
         let arrived = slot.arrived_at()..=latest.max(slot.arrived_at());
-        return Some(Slice { first, n: slot.n, content, runs, arrived, from_stream });
+        let is_persistent = slot.kind == Durability::Persistent;
+        return Some(Slice {
+            first,
+            n: slot.n,
+            content,
+            runs,
+            arrived,
+            is_persistent,
+            from_stream,
+        });
     }
 }
 
@@ -200,13 +212,16 @@ impl Slice {
     /// If they are corrupt or do not hold the slice's messages.
     pub fn load(&mut self, data: &Bytes) -> Result<(), Corrupt> {
         let mut reader = Reader::sharing(data);
-        let (first, block) = read_chunk(&mut reader, None)?;
+        let (first, mut block) = read_chunk(&mut reader, None)?;
         if first != self.first || block.len() != self.n || !reader.is_at_end() {
             return Err(reader.corrupt("chunk has the wrong positions"));
         }
         let mut positions = self.runs.iter().flat_map(|run| run.positions.clone());
         if block.holes() > 0 && positions.any(|at| block.is_hole((at - first.index()) as u32)) {
             return Err(reader.corrupt("chunk lacks a live message"));
+        }
+        if self.is_persistent {
+            block.make_persistent();
         }
         self.content = Content::Loaded(Arc::new(block));
         Ok(())

@@ -3,6 +3,7 @@
 use super::disk::{Disk, load_all};
 use super::support::{Bench, Draft, GROUP_HEADER, dead_letter, grouped_by, queue, spec};
 use crate::block::Block;
+use crate::browse::{Era, START};
 use crate::queue::Settlement;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::PublishBatch;
@@ -164,6 +165,55 @@ fn transient_messages_need_one_checkpoint_and_then_survive_a_restart() {
     restart(&mut bench, &disk, BacklogRules::default());
     load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
     assert_eq!(drain(&mut bench), [2, 3, 4, 5]);
+}
+
+/// Returns a queue whose transient message 1 was paged out before all messages became persistent.
+fn persisted_on_disk(is_loaded_before: bool) -> (Bench, Disk) {
+    let (mut bench, mut disk) = (logged(with_ttl(None)), Disk::default());
+    bench.publish(1..2);
+    disk.emitted(bench.queue.log_mut().take_ops());
+    disk.checkpoint(bench.queue.page_out(usize::MAX).checkpoint.unwrap());
+    disk.seal_for(&mut bench.queue);
+    assert_eq!(bench.queue.paged_out().0, 1);
+    if is_loaded_before {
+        load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
+    }
+    persist(&mut bench, &mut disk);
+    (bench, disk)
+}
+
+#[test]
+fn persisted_message_survives_the_merge_of_its_chunk_with_later_ones() {
+    for is_loaded_before in [false, true] {
+        let (mut bench, mut disk) = persisted_on_disk(is_loaded_before);
+        load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
+        bench.publish(2..4);
+        disk.emitted(bench.queue.log_mut().take_ops());
+        disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
+        disk.seal_for(&mut bench.queue);
+        restart(&mut bench, &disk, BacklogRules::default());
+        load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
+        assert_eq!(drain(&mut bench), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn persisted_message_is_moved_and_dead_lettered_as_a_persistent_one() {
+    for restarts in [false, true] {
+        let (mut bench, disk) = persisted_on_disk(false);
+        if restarts {
+            restart(&mut bench, &disk, BacklogRules::default());
+        }
+        let mut slice = bench.queue.log().slice(START, &bench.queue.level_ends()).unwrap();
+        slice.load(&disk.chunks[&slice.chunk().unwrap()].1).unwrap();
+        assert!(slice.messages(Era::default()).next().unwrap().record.persistent());
+
+        load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
+        assert_eq!(drain(&mut bench), [1]);
+        bench.settle(0, 0, 1, Settlement::Reject);
+        let letter = &bench.fx.dead_letters[0];
+        assert!(letter.block.is_persistent(letter.first));
+    }
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl Level {
         let mut has_transient = false;
         for slot in self.slots.iter_mut().filter(|slot| slot.kind != Durability::Persistent) {
             has_transient |= slot.is_live();
-            if let (Some(block), None) = (&mut slot.block, &slot.chunk_ref) {
+            if let Some(block) = &mut slot.block {
                 Arc::make_mut(block).make_persistent();
             }
             slot.kind = Durability::Persistent;
