@@ -4,7 +4,7 @@
 //! commit checks it again, and runs it after the messages are stored. The check of a settlement or
 //! of a session's state is the renewal of its lock.
 
-use leveret_amqp10::condition::{NOT_ALLOWED, NOT_FOUND};
+use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Map, Message, Value};
 use leveret_frontend::contract::Broker;
 use leveret_model::queue::lookup::Lookup;
@@ -108,12 +108,7 @@ pub(super) fn finish<B: Broker>(
 ) -> Option<Handled<Reply>> {
     let Some(Enlistment { transaction, run }) = request.enlistment else { return Some(result) };
     if run != RequestRun::Stage {
-        let result = match result {
-            // An entity that is deleted after the check takes the change along.
-            Err(fault) if run == RequestRun::Apply && fault.condition == NOT_FOUND => Ok(()),
-            result => result.map(drop),
-        };
-        cx.shared.transactions.on_request_run(transaction, result);
+        cx.shared.transactions.on_request_run(transaction, result.map(drop));
         return None;
     }
     cx.shared.transactions.on_request_answered(transaction);

@@ -1,5 +1,6 @@
 //! The state of a commit, and the answers that it waits for. `discharge` runs its steps.
 
+use leveret_amqp10::condition::NOT_FOUND;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ChannelStats, ClientState, Publisher, Unstored};
 use leveret_model::queue::lookup::{Found, LookupError};
@@ -74,7 +75,15 @@ impl Commit {
     }
 
     pub(super) fn on_request_run(&mut self, result: Handled) {
-        self.request_result = Some(result);
+        // After the check, a lock whose queue is deleted needs no renewal or settlement. A
+        // cancellation may span several queues, so its error stands.
+        let is_for_lock = match self.step {
+            Step::Check => false,
+            Step::Store => true,
+            Step::Apply => self.work.requests[self.n_started - 1].has_lock,
+        };
+        let is_deleted = result.as_ref().is_err_and(|fault| fault.condition == NOT_FOUND);
+        self.request_result = Some(if is_for_lock && is_deleted { Ok(()) } else { result });
     }
 
     pub(super) fn on_confirm<B: Broker>(

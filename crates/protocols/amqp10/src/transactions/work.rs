@@ -51,7 +51,7 @@ pub(crate) struct Work {
 pub(crate) struct DeliveryKey {
     pub(crate) link: ChannelKey,
     pub(crate) tag: u64,
-    /// The queue of the link, which is still needed when that has ended.
+    /// The link's queue. A commit also needs it after the link has ended.
     pub(crate) queue: QueueId,
 }
 

@@ -217,6 +217,22 @@ fn commit_succeeds_if_the_queue_of_a_lock_is_deleted_after_the_check() {
 }
 
 #[test]
+fn cancellation_fails_the_commit_if_its_queue_is_deleted_after_the_check() {
+    let (mut world, _) = relay();
+    manage(&mut world, "schedule-message", &scheduling("m"));
+    let body = naming(&[first_number(&mut world)]);
+    world.node.turn_bytes_max = 1;
+    let id = world.begin();
+    world.send_in(&id, TO_OUT, &text("a"));
+    world.send_in(&id, TO_OUT, &text("b"));
+    manage_in(&mut world, &id, "cancel-scheduled-message", &body);
+    assert!(world.commit(&id).is_empty());
+    world.delete_queue("q");
+    world.give_turn();
+    assert_eq!(world.responses(), ["0..=0 rejected amqp:not-found"]);
+}
+
+#[test]
 fn dead_lettering_waits_for_the_commit() {
     let (mut world, _) = relay();
     let id = world.begin();
