@@ -392,7 +392,8 @@ impl Ledger {
     }
 
     /// Checks that a delivery neither goes back in its group, nor joins another one of that group.
-    pub(super) fn check_group(&mut self, (queue, number): (usize, usize)) {
+    /// A no-ack get frees its group before it arrives, so later messages may have overtaken it.
+    pub(super) fn check_group(&mut self, (queue, number): (usize, usize), is_no_ack_get: bool) {
         self.time_out(queue);
         let (plan, state) = (&self.plan.queues[queue], &mut self.queues[queue]);
         let (name, message, group) = (&plan.name, &self.messages[number], number % N_GROUPS);
@@ -400,7 +401,8 @@ impl Ledger {
         if !plan.has(Feature::MessageGroups) || state.is_unclean || self.now <= self.stalled_until {
             return;
         }
-        for other in (group..self.messages.len()).step_by(N_GROUPS).filter(|it| *it != number) {
+        let end = if is_no_ack_get { number } else { self.messages.len() };
+        for other in (group..end).step_by(N_GROUPS).filter(|it| *it != number) {
             let held = &self.messages[other].fates[queue];
             assert!(
                 !held.is_promised
@@ -420,7 +422,7 @@ impl Ledger {
             || state.n_open_purges > 0;
         let latest = state.latest_in_group.entry((group, message.sent.publisher)).or_default();
         assert!(
-            number >= *latest || may_be_dropped,
+            number >= *latest || may_be_dropped || is_no_ack_get,
             "O6: {name} delivers {number} after {latest} of its group"
         );
         *latest = number.max(*latest);

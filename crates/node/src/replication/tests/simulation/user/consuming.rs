@@ -301,7 +301,7 @@ impl Consuming {
         }
         // A member of a group goes back to the stored offset, so its deliveries have no order.
         let holder = (is_running && member.is_none()).then_some(consumer.actor);
-        let number = check_delivery(line, queue, holder, &delivery, scene);
+        let number = check_delivery(line, queue, holder, false, &delivery, scene);
         if let Some(member) = member
             && !is_cancelling
         {
@@ -322,7 +322,7 @@ impl Consuming {
     pub(super) fn got(&mut self, line: &Line, delivery: Option<Delivery>, scene: &mut Scene) {
         let (queue, no_ack) = self.get.take().expect(UNASKED);
         let Some(delivery) = delivery else { return };
-        let number = check_delivery(line, queue, None, &delivery, scene);
+        let number = check_delivery(line, queue, None, no_ack, &delivery, scene);
         let since = scene.world.now;
         if no_ack {
             scene.ledger.settled((queue, number), since, Settled::Ack, false);
@@ -404,6 +404,7 @@ fn check_delivery(
     line: &Line,
     queue: usize,
     consumer: Option<Actor>,
+    is_no_ack_get: bool,
     delivery: &Delivery,
     scene: &mut Scene,
 ) -> usize {
@@ -427,7 +428,7 @@ fn check_delivery(
         }
         scene.reach(Milestone::Chained);
     }
-    scene.ledger.check_group((queue, number));
+    scene.ledger.check_group((queue, number), is_no_ack_get);
     let hold = Hold { since: scene.world.now, consumer };
     scene.ledger.delivered((queue, number), hold, delivery.is_redelivered);
     number
