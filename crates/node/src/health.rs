@@ -75,9 +75,9 @@ impl Health {
         let me = self.peers.membership().map(|me| me.node);
         let is_near =
             |node| Some(node) == me || round_trip(node).is_some_and(|it| it < SLOW_ROUND_TRIP);
-        let n_near_voters = raft.voters.iter().filter(|voter| is_near(**voter)).count();
         // A follower's leases come from the Raft leader, and the leader's from a majority.
         let has_fast_leases = if raft.leader == me {
+            let n_near_voters = raft.voters.iter().filter(|voter| is_near(**voter)).count();
             2 * n_near_voters > raft.voters.len()
         } else {
             raft.leader.is_some_and(is_near)

@@ -176,6 +176,18 @@ fn relay(arguments: &[(&str, leveret_codec::Value)]) -> World {
     world
 }
 
+/// Returns a [`relay`] whose commit waits for a turn to publish its second message.
+fn half_published() -> World {
+    let mut world = relay(&[]);
+    world.node.turn_bytes_max = 1;
+    let id = world.begin();
+    world.accept_in(&id, 0);
+    world.send_in(&id, TO_OUT, &text("a"));
+    world.send_in(&id, TO_OUT, &text("b"));
+    assert_eq!(world.commit(&id), NONE);
+    world
+}
+
 pub(super) fn text(body: &str) -> Vec<u8> {
     message(&Head::default(), body.as_bytes())
 }
@@ -208,13 +220,7 @@ fn commit_settles_only_after_its_messages_are_confirmed() {
 
 #[test]
 fn commit_of_several_turns_settles_only_after_the_last() {
-    let mut world = relay(&[]);
-    world.node.turn_bytes_max = 1;
-    let id = world.begin();
-    world.accept_in(&id, 0);
-    world.send_in(&id, TO_OUT, &text("a"));
-    world.send_in(&id, TO_OUT, &text("b"));
-    assert_eq!(world.commit(&id), NONE);
+    let mut world = half_published();
     assert_eq!((world.depth("q"), world.depth("out")), ((0, 1), (1, 0)));
     world.give_turn();
     assert_eq!(world.responses(), [STAGED, ACCEPTED]);
@@ -396,13 +402,7 @@ fn deleted_queue_fails_the_commit_before_any_message_is_stored() {
 
 #[test]
 fn commit_succeeds_if_the_queue_of_a_delivery_is_deleted_after_the_check() {
-    let mut world = relay(&[]);
-    world.node.turn_bytes_max = 1;
-    let id = world.begin();
-    world.accept_in(&id, 0);
-    world.send_in(&id, TO_OUT, &text("a"));
-    world.send_in(&id, TO_OUT, &text("b"));
-    assert_eq!(world.commit(&id), NONE);
+    let mut world = half_published();
     world.delete_queue("q");
     world.give_turn();
     assert_eq!(world.responses(), [ACCEPTED]);

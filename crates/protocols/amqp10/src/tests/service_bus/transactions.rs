@@ -55,6 +55,15 @@ fn completion(token: [u8; 16]) -> MapBuf {
     })
 }
 
+/// Completes the locked delivery in a transaction, by a request or on its link.
+fn complete_in(world: &mut World, id: &[u8], token: [u8; 16], is_by_token: bool) {
+    if is_by_token {
+        manage_in(world, id, "update-disposition", &completion(token));
+    } else {
+        world.accept_in(id, 1);
+    }
+}
+
 /// Schedules a message on `q` for a minute after the start, and returns its number.
 fn schedule_in(world: &mut World, id: &[u8]) -> i64 {
     ask_in(world, id, "schedule-message", &scheduling("m"));
@@ -125,11 +134,7 @@ fn lost_lock_fails_the_commit_before_any_message_is_stored() {
     for is_by_token in [false, true] {
         let (mut world, token) = relay();
         let id = world.begin();
-        if is_by_token {
-            manage_in(&mut world, &id, "update-disposition", &completion(token));
-        } else {
-            world.accept_in(&id, 1);
-        }
+        complete_in(&mut world, &id, token, is_by_token);
         world.send_in(&id, TO_OUT, &text("a"));
         world.pass(2 * LOCK_MS);
         assert_eq!(world.commit(&id), [LOCK_LOST]);
@@ -155,11 +160,7 @@ fn lock_outlasts_a_commit_that_takes_longer_than_its_duration() {
     for is_by_token in [false, true] {
         let (mut world, token) = relay();
         let id = world.begin();
-        if is_by_token {
-            manage_in(&mut world, &id, "update-disposition", &completion(token));
-        } else {
-            world.accept_in(&id, 1);
-        }
+        complete_in(&mut world, &id, token, is_by_token);
         world.send_in(&id, TO_OUT, &text("a"));
         world.holds_events = true;
         world.commit(&id);
@@ -201,11 +202,7 @@ fn commit_succeeds_if_the_queue_of_a_lock_is_deleted_after_the_check() {
         let (mut world, token) = relay();
         world.node.turn_bytes_max = 1;
         let id = world.begin();
-        if is_by_token {
-            manage_in(&mut world, &id, "update-disposition", &completion(token));
-        } else {
-            world.accept_in(&id, 1);
-        }
+        complete_in(&mut world, &id, token, is_by_token);
         world.send_in(&id, TO_OUT, &text("a"));
         world.send_in(&id, TO_OUT, &text("b"));
         assert!(world.commit(&id).is_empty());

@@ -215,7 +215,10 @@ impl Sessions {
     /// Whether a former owner may hold a message of a consumer's session. Its node can claim one
     /// after the next owner has begun.
     pub(in crate::queue) fn awaits_former_owner(&self, owner: ConsumerId, claims: &Claims) -> bool {
-        let Some(id) = self.of(owner).filter(|_| !claims.is_empty()) else { return false };
+        if claims.is_empty() {
+            return false;
+        }
+        let Some(id) = self.of(owner) else { return false };
         self.index.unsettled(id).any(|ranks| {
             let range =
                 SeqRange { first: position_of(ranks.start), n: (ranks.end - ranks.start) as u32 };
