@@ -154,7 +154,11 @@ enum Event {
         to: usize,
         path: u32,
     },
-    Commit(Box<Proposal>),
+    Commit {
+        of: usize,
+        generation: u32,
+        proposal: Box<Proposal>,
+    },
     Apply {
         of: usize,
         generation: u32,
@@ -213,7 +217,9 @@ impl Event {
             | Self::Resume { of }
             | Self::Lease { of, .. }
             | Self::Tick { of, .. } => Some(of),
-            Self::Commit(_) | Self::Heartbeat | Self::TimesOut { .. } | Self::Wakes { .. } => None,
+            Self::Commit { .. } | Self::Heartbeat | Self::TimesOut { .. } | Self::Wakes { .. } => {
+                None
+            }
         }
     }
 }
@@ -653,7 +659,9 @@ impl World {
                 }
                 _ => self.up(of, to),
             },
-            Event::Commit(proposal) => self.commit_proposal(*proposal),
+            Event::Commit { of, generation, proposal } => {
+                self.commit_proposal(of, generation, *proposal)
+            }
             Event::Apply { of, generation, upto } => self.apply_entries(of, generation, upto),
             Event::Disk { of, generation, step } => {
                 if self.machines[of].generation == generation && self.node(of).is_some() {

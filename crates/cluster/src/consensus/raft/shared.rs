@@ -561,6 +561,15 @@ mod tests {
     }
 
     #[test]
+    fn late_batch_of_an_earlier_process_is_skipped() {
+        let shared = Shared::new(TopologyConfig::default(), 1, 1);
+        let is_next = |start, number| shared.is_next(BatchId { node: 2, start, number });
+        assert!(is_next(1, 7) && !is_next(1, 7));
+        assert!(is_next(2, 1), "the next process registers");
+        assert!(!is_next(1, 8));
+    }
+
+    #[test]
     fn rehearsal_checks_bindings_without_holding_them() {
         let n_bindings = |topology: Topology| topology.vhost("/").unwrap().bindings().count();
         let shared = Shared::new(TopologyConfig::default(), 1, 1);

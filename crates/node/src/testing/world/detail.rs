@@ -43,7 +43,7 @@ impl World {
         let Reverse(Scheduled { at, event, .. }) = self.events.pop()?;
         self.now = self.now.max(at);
         let touched = match event {
-            Event::Commit(_) => Touched::Nothing,
+            Event::Commit { .. } => Touched::Nothing,
             _ => event.machine().map_or(Touched::All, Touched::One),
         };
         self.handle_event(event);

@@ -23,13 +23,15 @@ pub(super) struct Grant {
 }
 
 impl World {
-    pub(super) fn commit_proposal(&mut self, proposal: Proposal) {
-        let of = self.machines.iter().position(|machine| machine.id == proposal.from);
-        let Some(of) = of else { return };
+    pub(super) fn commit_proposal(&mut self, of: usize, generation: u32, proposal: Proposal) {
+        // Raft skips the batches of a process once its successor has registered.
+        if self.machines[of].generation != generation || self.id(of) != proposal.from {
+            return;
+        }
         if self.machines[of].away {
             // Retry until the machine reaches Raft again.
             if let Some(again) = proposal.unless_withdrawn(self.time_of(of)) {
-                self.at(100, Event::Commit(Box::new(again)));
+                self.at(100, Event::Commit { of, generation, proposal: Box::new(again) });
             }
             return;
         }
@@ -140,12 +142,16 @@ impl World {
         self.at(HEARTBEAT_MS, Event::Heartbeat);
     }
 
+    fn take_proposals(&self, of: usize) -> Vec<Proposal> {
+        let Some(process) = &self.machines[of].process else { return Vec::new() };
+        std::mem::take(&mut *process.consensus.proposals.lock())
+    }
+
     pub(super) fn propose(&mut self, of: usize) {
-        let Some(process) = &self.machines[of].process else { return };
-        let proposals = std::mem::take(&mut *process.consensus.proposals.lock());
-        for proposal in proposals {
+        for proposal in self.take_proposals(of) {
             let delay = self.random.random_range(1..20) + self.raft_call_ms(of);
-            self.at(delay, Event::Commit(Box::new(proposal)));
+            let generation = self.machines[of].generation;
+            self.at(delay, Event::Commit { of, generation, proposal: Box::new(proposal) });
         }
     }
 
@@ -165,14 +171,15 @@ impl World {
             for of in 0..self.len() {
                 self.apply_entries(of, self.machines[of].generation, self.log.entries.len());
             }
-            let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-            let proposals =
-                processes.flat_map(|it| std::mem::take(&mut *it.consensus.proposals.lock()));
-            let proposals = Vec::from_iter(proposals);
-            if proposals.is_empty() {
+            let proposals = Vec::from_iter((0..self.len()).map(|of| self.take_proposals(of)));
+            if proposals.iter().all(Vec::is_empty) {
                 return self.log.entries.len() > n_entries;
             }
-            proposals.into_iter().for_each(|proposal| self.commit_proposal(proposal));
+            for (of, proposals) in proposals.into_iter().enumerate() {
+                for proposal in proposals {
+                    self.commit_proposal(of, self.machines[of].generation, proposal);
+                }
+            }
         }
     }
 
