@@ -275,22 +275,8 @@ impl Slot {
 
     /// Decodes the bytes of the slot's chunk, and checks that they hold its live messages.
     pub(in crate::queue) fn decode(&self, priority: u8, data: &Bytes) -> Result<Block, Corrupt> {
-        let mut reader = Reader::sharing(data);
-        let (first, mut block) = read_chunk(&mut reader, None)?;
-        if first != Seq::new(priority, self.first) {
-            return Err(reader.corrupt("chunk starts at the wrong position"));
-        }
-        if !reader.is_at_end() || block.len() != self.n {
-            return Err(reader.corrupt("chunk has the wrong length"));
-        }
-        let missing = |record: &u32| block.is_hole(*record) && !self.is_done(*record);
-        if block.holes() > 0 && (self.done_below..self.n).any(|record| missing(&record)) {
-            return Err(reader.corrupt("chunk lacks a live message"));
-        }
-        if self.kind == Durability::Persistent {
-            block.make_persistent();
-        }
-        Ok(block)
+        let live = (self.done_below..self.n).filter(|record| !self.is_done(*record));
+        load_chunk(data, (Seq::new(priority, self.first), self.n), self.kind, live)
     }
 
     /// Ends a load that failed, so that the chunk is requested again when its messages are needed.
@@ -339,6 +325,31 @@ pub(in crate::queue) fn read_chunk(
     let (level, first) = read_chunk_start(reader)?;
     let block = Block::read_records(reader, bodies)?;
     Ok((checked_range(reader, level, first, block.len())?.first, block))
+}
+
+/// Decodes the stored chunk of a slot, which has `n` positions from `first`, and checks that it
+/// holds the `live` records.
+pub(super) fn load_chunk(
+    data: &Bytes,
+    (first, n): (Seq, u32),
+    durability: Durability,
+    mut live: impl Iterator<Item = u32>,
+) -> Result<Block, Corrupt> {
+    let mut reader = Reader::sharing(data);
+    let (start, mut block) = read_chunk(&mut reader, None)?;
+    if start != first {
+        return Err(reader.corrupt("chunk starts at the wrong position"));
+    }
+    if !reader.is_at_end() || block.len() != n {
+        return Err(reader.corrupt("chunk has the wrong length"));
+    }
+    if block.holes() > 0 && live.any(|record| block.is_hole(record)) {
+        return Err(reader.corrupt("chunk lacks a live message"));
+    }
+    if durability == Durability::Persistent {
+        block.make_persistent();
+    }
+    Ok(block)
 }
 
 /// Decodes the output of [`write_chunk_head`].

@@ -3,7 +3,7 @@
 //! Taking a [`Slice`] is the only step under the queue's lock. The reader of a paged-out block
 //! decodes a private copy of its chunk, so the queue loads and evicts nothing on its behalf.
 
-use super::chunk::read_chunk;
+use super::chunk::load_chunk;
 use super::level::Level;
 use super::ops::ReturnCounts;
 use super::slot::Durability;
@@ -15,7 +15,7 @@ use crate::queue::features::parked::Parked;
 use crate::queue::storage::stored::ChunkId;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
-use crate::wire::{Corrupt, Reader};
+use crate::wire::Corrupt;
 use bytes::Bytes;
 use leveret_model::browse::{BrowsedMessage, Cursor, Era};
 use std::ops::{Range, RangeInclusive};
@@ -31,8 +31,7 @@ pub struct Slice {
     content: Content,
     runs: Vec<Run>,
     arrived: RangeInclusive<Timestamp>,
-    /// Whether all messages are persistent, whatever their chunk says.
-    is_persistent: bool,
+    durability: Durability,
     from_stream: bool,
 }
 
@@ -142,16 +141,8 @@ fn first_slice(listing: Listing<'_>, mut range: Range<u64>, from_stream: bool) -
         };
         let latest = slots.next().map_or(level.last_arrival, |next| next.arrived_at());
         let arrived = slot.arrived_at()..=latest.max(slot.arrived_at());
-        let is_persistent = slot.kind == Durability::Persistent;
-        return Some(Slice {
-            first,
-            n: slot.n,
-            content,
-            runs,
-            arrived,
-            is_persistent,
-            from_stream,
-        });
+        let durability = slot.kind;
+        return Some(Slice { first, n: slot.n, content, runs, arrived, durability, from_stream });
     }
 }
 
@@ -211,18 +202,9 @@ impl Slice {
     ///
     /// If they are corrupt or do not hold the slice's messages.
     pub fn load(&mut self, data: &Bytes) -> Result<(), Corrupt> {
-        let mut reader = Reader::sharing(data);
-        let (first, mut block) = read_chunk(&mut reader, None)?;
-        if first != self.first || block.len() != self.n || !reader.is_at_end() {
-            return Err(reader.corrupt("chunk has the wrong positions"));
-        }
-        let mut positions = self.runs.iter().flat_map(|run| run.positions.clone());
-        if block.holes() > 0 && positions.any(|at| block.is_hole((at - first.index()) as u32)) {
-            return Err(reader.corrupt("chunk lacks a live message"));
-        }
-        if self.is_persistent {
-            block.make_persistent();
-        }
+        let positions = self.runs.iter().flat_map(|run| run.positions.clone());
+        let live = positions.map(|at| (at - self.first.index()) as u32);
+        let block = load_chunk(data, (self.first, self.n), self.durability, live)?;
         self.content = Content::Loaded(Arc::new(block));
         Ok(())
     }
