@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::encode::WrittenCheckpoint;
 use super::format::head;
-use super::pending::PendingCheckpoints;
+use super::pending::{PendingCheckpoints, copied_bytes};
 use super::queue_memory::QueueMemory;
 use super::reclaim::Reclaimer;
 use super::relocate::LogRelocator;
@@ -115,7 +115,7 @@ impl Checkpointer {
                 oldest.clear();
             }
         }
-        let mut copied = 0;
+        let mut copied = self.pending.bytes_behind_backlog();
         for ops in oldest.into_iter().chain(window.take_early_step()) {
             if ops.is_retired() {
                 continue;
@@ -125,13 +125,11 @@ impl Checkpointer {
                 journal.request_checkpoints();
                 break;
             }
-            let n_chunks = batch.chunks.len();
-            let upto = ops.last;
-            let cell = &ops.cell;
-            self.pending.add_checkpoint(batch, &mut written, cell, |queue, bodies| {
-                Some(queue.log_mut().checkpoint_detached(upto, bodies))
+            self.pending.add_checkpoint(batch, &mut written, &ops.cell, |queue, bodies| {
+                let checkpoint = queue.log_mut().checkpoint_detached(ops.last, bodies);
+                copied += copied_bytes(&checkpoint);
+                Some(checkpoint)
             });
-            copied += batch.chunks[n_chunks..].iter().map(copied_bytes).sum::<usize>();
         }
         batch.retire_upto = window.retire();
         self.relocator.relocate_pinned(&mut window);
@@ -280,13 +278,6 @@ impl Checkpointer {
     /// Locks the window of commit records.
     pub(super) fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock()
-    }
-}
-
-fn copied_bytes(chunk: &ChunkPut) -> usize {
-    match &chunk.data {
-        ChunkData::Bytes(bytes) => bytes.len(),
-        ChunkData::InRecord(_) | ChunkData::Joined(..) => 0,
     }
 }
 

@@ -15,7 +15,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_cluster::replication::stored::Producers;
 use leveret_engine::QueueId;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::storage::checkpoint::{Checkpoint, DetachedBodies};
+use leveret_engine::queue::storage::checkpoint::{Checkpoint, ChunkBytes, DetachedBodies};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::Batch;
 use parking_lot::Mutex;
@@ -74,14 +74,27 @@ fn release(
     }
 }
 
+/// Returns the bytes that a checkpoint has copied from its queue's messages.
+pub(super) fn copied_bytes(checkpoint: &Checkpoint) -> usize {
+    let copied = checkpoint.chunks.iter().map(|chunk| match &chunk.data {
+        ChunkBytes::New(bytes) => bytes.len(),
+        ChunkBytes::InRecord(_) => 0,
+    });
+    copied.sum()
+}
+
 impl PendingCheckpoint {
+    fn is_behind_backlog(&self, state: &NodeState) -> bool {
+        self.group.is_some_and(|group| group > state.journal().next_group())
+    }
+
     fn action(&self, owner: &PendingCheckpoints) -> CheckpointAction {
-        let Self { cell, checkpoint, last, generation, group, positions, .. } = self;
+        let Self { cell, checkpoint, last, generation, positions, .. } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || !cell.journal.is_current(*generation, Scope::Queue) {
             return CheckpointAction::Forget;
         }
-        if group.is_some_and(|group| group > owner.state.journal().next_group()) {
+        if self.is_behind_backlog(&owner.state) {
             return CheckpointAction::Wait;
         }
         if let Some(positions) = positions {
@@ -114,6 +127,13 @@ impl PendingCheckpoints {
     /// Returns whether no checkpoint is pending.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.lock().is_empty()
+    }
+
+    /// Returns the copied bytes of the checkpoints that wait for a later group.
+    pub(super) fn bytes_behind_backlog(&self) -> usize {
+        let pending = self.pending.lock();
+        let behind = pending.values().filter(|held| held.is_behind_backlog(&self.state));
+        behind.map(|held| copied_bytes(&held.checkpoint)).sum()
     }
 
     /// Returns whether a queue has a pending checkpoint.

@@ -197,8 +197,8 @@ impl Bench {
     }
 }
 
-fn declare(topology: &mut Topology, name: &str, arguments: Table) -> QueueId {
-    let declare = QueueDeclare {
+fn declaration(name: &str, arguments: Table) -> Command {
+    Command::DeclareQueue(QueueDeclare {
         vhost: "/".into(),
         name: name.into(),
         server_named: false,
@@ -208,8 +208,11 @@ fn declare(topology: &mut Topology, name: &str, arguments: Table) -> QueueId {
         arguments,
         user: "guest".into(),
         id: None,
-    };
-    let applied = topology.apply(&Command::DeclareQueue(declare), NOW).unwrap();
+    })
+}
+
+fn declare(topology: &mut Topology, name: &str, arguments: Table) -> QueueId {
+    let applied = topology.apply(&declaration(name, arguments), NOW).unwrap();
     let Outcome::QueueDeclared { queue, .. } = applied.outcome else { panic!("not declared") };
     queue.id
 }

@@ -18,8 +18,11 @@ use crate::{Batch, BodyId, BodyPut, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, Stor
 /// read until the next flush, while a point delete costs only once.
 const POINT_DELETES_MAX: u64 = 256;
 
-/// Extra capacity for the keys, checksums and lengths of a typical batch.
+/// Extra capacity for the marks and the retired records of a typical batch.
 const FRAMING: usize = 1024;
+
+/// Extra capacity for the keys, checksums and index of a chunk, which has the most of any item.
+const ITEM_FRAMING: usize = 256;
 
 /// The changes to apply to the in-memory state once a batch is written.
 pub(super) struct Change {
@@ -41,9 +44,8 @@ pub(super) fn encode(
     locations: Vec<ChunkLocation>,
 ) -> Result<(WriteBatch, Change), StoreError> {
     let gcn = writer.last.next();
-    // Allocate once: growing the buffer would copy the record repeatedly.
-    let capacity = batch.bytes() as usize + FRAMING;
-    let mut encoder = Encoder { db, writer, ops: WriteBatch::with_capacity_bytes(capacity) };
+    let ops = WriteBatch::with_capacity_bytes(capacity_for(&batch));
+    let mut encoder = Encoder { db, writer, ops };
     // Every batch writes a record, even an empty one, so that the last log key is the last GCN.
     let record_bytes = encoder.record(gcn, batch.record);
     let new_chunks: Vec<ChunkKey> = batch.chunks.iter().map(|chunk| chunk.key(gcn)).collect();
@@ -78,6 +80,12 @@ pub(super) fn encode(
         has_refs: !batch.body_refs.is_empty(),
     };
     Ok((encoder.ops, change))
+}
+
+/// Estimates the size of the encoded batch. A buffer that grows holds all data twice meanwhile.
+fn capacity_for(batch: &Batch) -> usize {
+    let n_items = batch.chunks.len() + batch.dropped_chunks.len() + batch.checkpoints.len();
+    batch.bytes() as usize + n_items * ITEM_FRAMING + FRAMING
 }
 
 struct Encoder<'a> {

@@ -2,11 +2,14 @@
 
 use std::task::Waker;
 
+use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::{EntryTimes, LogCommand, StateMachine};
 use leveret_engine::settings::QueueSettings;
+use leveret_engine::{PublishBatch, Table};
 use leveret_store::MessageStore;
 
-use super::{Bench, NOW, drained};
+use super::{Bench, NOW, declaration, drained, record};
 use crate::state::Turn;
 
 /// Returns numbered bodies of `len` bytes.
@@ -52,6 +55,38 @@ fn write_backlog_limit_throttles_publishers_and_bounds_a_paging_step() {
     bench.write(bench.seal().expect("paging was requested"));
     assert_eq!(bench.main.queue.lock().paged_out().0, 32);
     assert_eq!(drained(&bench), (0..64).collect::<Vec<_>>());
+}
+
+#[test]
+fn checkpoints_behind_a_wide_backlog_are_written_in_steps() {
+    const BACKLOG_BYTES: usize = 1 << 19;
+    let bench = Bench::new();
+    for number in 0..3000 {
+        let declare = declaration(&format!("q{number}"), Table::default());
+        let times = EntryTimes { proposed_at: NOW, now: NOW };
+        bench.node.apply_command(&LogCommand::Topology(declare.into()), NodeId(1), times);
+    }
+    bench.node.set_window(1 << 20);
+    bench.node.set_write_backlog(BACKLOG_BYTES);
+    let cells = bench.node.state().queues().all();
+    for body in bodies(0..6, 1000) {
+        let mut turn = Turn::new(NOW);
+        for cell in &cells {
+            let mut incoming = PublishBatch::default();
+            incoming.block.push(&record(&body, true));
+            let executor = bench.node.executor();
+            executor.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        }
+        bench.node.dispatcher().finish(&mut turn);
+    }
+    let mut largest = 0;
+    while let Some(group) = bench.seal() {
+        largest = largest.max(group.checkpoint_bytes());
+        bench.write(group);
+    }
+    // One step may have waited for its group, and another is new.
+    assert!((1..5 * BACKLOG_BYTES).contains(&largest), "{largest}");
+    assert!(bench.node.commit().checkpoints().record_sizes().iter().sum::<u64>() <= 1 << 20);
 }
 
 #[test]
