@@ -13,7 +13,6 @@ use std::sync::Arc;
 pub(super) fn republish_block(message: &Record<'_>, properties: &[u8], now: Timestamp) -> Block {
     let given = Properties::new(properties);
     let ttl = given.expiration().and_then(|text| str::from_utf8(text).ok()?.parse().ok());
-    let mut block = Block::with_capacity(message.body_len() + properties.len() + 128, 1);
     let new = NewRecord {
         address: message.whole_address(),
         properties,
@@ -22,7 +21,9 @@ pub(super) fn republish_block(message: &Record<'_>, properties: &[u8], now: Time
         expires_at: ttl.map(|ttl| now.plus(ttl)),
         body: message.body(),
     };
-    block.push_with(&new, Hops::keep(message.sections()).view());
+    let sections = Hops::keep(message.sections());
+    let mut block = Block::with_capacity(new.stored_len() + sections.view().as_bytes().len(), 1);
+    block.push_with(&new, sections.view());
     block
 }
 

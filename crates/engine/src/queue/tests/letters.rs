@@ -2,6 +2,7 @@
 
 use super::disk::Disk;
 use super::support::{Bench, number_of};
+use crate::block::UNCOUNTED_BYTES_MAX;
 use crate::ids::{QueueId, Seq};
 use crate::limits::{
     DEAD_LETTER_RETRY_MS, DEAD_LETTER_STEP_MESSAGES, DEAD_LETTERS_SENT_MAX, LETTER_OVERDUE_MS,
@@ -271,6 +272,21 @@ fn mixed_delays_are_read_ahead_within_the_memory_limit() {
         assert!(reads <= reads_max, "{reads} reads with {limit} bytes");
         assert_eq!(exchange.bench.queue.block_memory(), 0);
     }
+}
+
+#[test]
+fn large_delayed_message_is_not_copied_out_of_its_chunk() {
+    const LARGE: usize = UNCOUNTED_BYTES_MAX + 1;
+    let mut exchange = Exchange::new(|_| vec![HEALTHY]);
+    for (number, len) in (0..).zip([8, LARGE, 8]) {
+        exchange.publish(number..number + 1, len, |number| 1 + number * 10_000);
+    }
+    exchange.page_out_all();
+    exchange.pass(1);
+    assert!((1..LARGE).contains(&exchange.bench.queue.block_memory()));
+    exchange.pass(20_000);
+    assert_eq!(exchange.healthy, [0, 1, 2]);
+    assert_eq!(exchange.bench.queue.residence().disk_reads, 2);
 }
 
 #[test]

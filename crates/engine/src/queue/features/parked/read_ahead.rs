@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 80;
 /// A message's due time and position.
 pub(super) type DueKey = (Timestamp, Seq);
 
-/// Copies of delayed messages. They share no memory with their chunks.
+/// Copies of small delayed messages. They share no memory with their chunks.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     records: BTreeMap<DueKey, Box<[u8]>>,

@@ -14,6 +14,7 @@
 //! the message, get it again from its publisher, and send it under another id.
 
 use super::{Parked, ParkedState, due_key};
+use crate::block::UNCOUNTED_BYTES_MAX;
 use crate::exchange::delay::DueMessage;
 use crate::ids::{QueueId, Seq};
 use crate::limits::DEAD_LETTERS_SENT_MAX;
@@ -77,7 +78,7 @@ impl Parked {
     }
 
     /// Copies the messages that are needed soonest out of a chunk that was read for due messages.
-    /// Returns `false` if the chunk must be loaded as a whole.
+    /// Returns `false` if the chunk must be loaded as a whole, as it must for a large message.
     pub(in crate::queue) fn read_due_ahead(
         &mut self,
         level: &mut Level,
@@ -102,7 +103,10 @@ impl Parked {
         let Ok(block) = slot.decode(priority, data) else { return false };
         let limit = parked.memory_limit.unwrap_or(READ_AHEAD_BYTES_DEFAULT);
         let lane = wanted.iter().find_map(|(_, lane)| *lane);
-        for (index, until) in marks.delayed_in(range) {
+        let is_large = |index: u64| {
+            block.record((index - slot.first()) as u32).body_len() > UNCOUNTED_BYTES_MAX
+        };
+        for (index, until) in marks.delayed_in(range).filter(|(index, _)| !is_large(*index)) {
             let position = Seq::new(priority, index);
             let record = (index - slot.first()) as u32;
             if !parked.letters.contains(position) {
@@ -114,8 +118,11 @@ impl Parked {
         // The next new message is the earliest, and so always stays. A letter may be crowded out.
         let is_served = wanted.iter().all(|(position, _)| {
             let key = marks.due(position.index()).map(|until| (until, *position));
-            !parked.letters.contains(*position)
-                || key.is_some_and(|it| parked.held_ahead.contains(it))
+            if parked.letters.contains(*position) {
+                key.is_some_and(|it| parked.held_ahead.contains(it))
+            } else {
+                key.is_none() || !is_large(position.index())
+            }
         });
         if is_served {
             level.end_load(range.start);
