@@ -9,7 +9,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::liveness::LEASE_MS;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::drops::{DropSite, Dropped};
-use leveret_engine::{BindingSpec, Destination, QueueId, Table, Timestamp};
+use leveret_engine::{BindingSpec, Destination, QueueId, QueueKind, Table, Timestamp};
 use leveret_frontend::memory::MemoryUse;
 
 use super::coverage::Milestone;
@@ -45,7 +45,8 @@ pub(super) struct Watch {
     /// The number of Raft entries at the last look.
     n_entries: usize,
     committed: BTreeMap<QueueId, Committed>,
-    /// For each queue of the plan, the last time when its leader was the only replica.
+    /// For each queue of the plan, the last time when its leader was the only replica, unless it
+    /// has become a quorum queue since.
     single_until: BTreeMap<usize, u64>,
     /// The largest total size of the replication logs on each machine, since its window was last
     /// within its limit.
@@ -201,7 +202,14 @@ impl Watch {
             if cell.is_deleting() {
                 scene.routes.doubt_queue(queue, &mut scene.ledger);
             }
-            if scene.plan.clients.has_transient_messages && n_replicas(&node, id) <= 1 {
+            let is_quorum =
+                node.state().queue_meta(id).is_some_and(|meta| meta.kind == QueueKind::Quorum);
+            if is_quorum && scene.leader(id) == Some(machine) {
+                self.single_until.remove(&queue);
+            } else if !is_quorum
+                && scene.plan.clients.has_transient_messages
+                && n_replicas(&node, id) <= 1
+            {
                 self.single_until.insert(queue, scene.world.now);
             }
         }
