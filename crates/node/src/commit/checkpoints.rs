@@ -95,7 +95,11 @@ impl Checkpointer {
         let journal = self.state.journal();
         let mut written = Vec::new();
         journal.clear_checkpoint_request();
-        self.pending.release_pending(batch, &mut written);
+        if !self.pending.release_step(batch, &mut written) {
+            // New checkpoints would keep the remaining ones waiting.
+            journal.request_checkpoints();
+            return Ok(written);
+        }
         self.replace_damaged_chunks(batch, &mut written);
         self.reclaimer.rewrite_chunks(batch, &mut written);
         self.flush_converted(batch, &mut written, slot)?;
@@ -115,7 +119,7 @@ impl Checkpointer {
                 oldest.clear();
             }
         }
-        let mut copied = self.pending.bytes_behind_backlog();
+        let mut copied = 0;
         for ops in oldest.into_iter().chain(window.take_early_step()) {
             if ops.is_retired() {
                 continue;

@@ -3,8 +3,8 @@
 //! A leader's queue includes uncommitted ops, which a later leader may truncate. Only the log can
 //! be truncated, so a replica's checkpoint is written once all its ops are committed.
 //!
-//! A backlog of full groups can hold a queue's ops beyond the next group. Its checkpoint is then
-//! written with the group of its last op; an earlier one would store those ops before their effects
+//! A backlog of full groups can hold a queue's ops beyond the next group. Its checkpoint then
+//! waits for the group of its last op; an earlier one would store those ops before their effects
 //! on other queues. Skipping the checkpoint instead would let the window grow while the backlog
 //! lasts.
 
@@ -84,17 +84,13 @@ pub(super) fn copied_bytes(checkpoint: &Checkpoint) -> usize {
 }
 
 impl PendingCheckpoint {
-    fn is_behind_backlog(&self, state: &NodeState) -> bool {
-        self.group.is_some_and(|group| group > state.journal().next_group())
-    }
-
     fn action(&self, owner: &PendingCheckpoints) -> CheckpointAction {
-        let Self { cell, checkpoint, last, generation, positions, .. } = self;
+        let Self { cell, checkpoint, last, generation, group, positions, .. } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || !cell.journal.is_current(*generation, Scope::Queue) {
             return CheckpointAction::Forget;
         }
-        if self.is_behind_backlog(&owner.state) {
+        if group.is_some_and(|group| group > owner.state.journal().next_group()) {
             return CheckpointAction::Wait;
         }
         if let Some(positions) = positions {
@@ -127,13 +123,6 @@ impl PendingCheckpoints {
     /// Returns whether no checkpoint is pending.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.lock().is_empty()
-    }
-
-    /// Returns the copied bytes of the checkpoints that wait for a later group.
-    pub(super) fn bytes_behind_backlog(&self) -> usize {
-        let pending = self.pending.lock();
-        let behind = pending.values().filter(|held| held.is_behind_backlog(&self.state));
-        behind.map(|held| copied_bytes(&held.checkpoint)).sum()
     }
 
     /// Returns whether a queue has a pending checkpoint.
@@ -187,11 +176,25 @@ impl PendingCheckpoints {
         pending.extend(release(self, held, batch, written).map(|held| (cell.id, held)));
     }
 
-    /// Adds the pending checkpoints that may now be written to the batch.
-    pub(super) fn release_pending(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
+    /// Adds the pending checkpoints that may now be written to the batch. Thousands can become due
+    /// at once, so it stops after a step of copied bytes, and then returns `false`.
+    pub(super) fn release_step(
+        &self,
+        batch: &mut Batch,
+        written: &mut Vec<WrittenCheckpoint>,
+    ) -> bool {
         let mut pending = self.pending.lock();
-        let before = std::mem::take(&mut *pending);
-        let waiting = before.into_values().filter_map(|held| release(self, held, batch, written));
-        pending.extend(waiting.map(|held| (held.cell.id, held)));
+        let mut rest = std::mem::take(&mut *pending).into_iter();
+        let mut copied = 0;
+        while copied < self.state.journal().step_bytes() {
+            let Some((queue, held)) = rest.next() else { return true };
+            let bytes = copied_bytes(&held.checkpoint);
+            match release(self, held, batch, written) {
+                Some(held) => _ = pending.insert(queue, held),
+                None => copied += bytes,
+            }
+        }
+        pending.extend(rest);
+        false
     }
 }

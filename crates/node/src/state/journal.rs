@@ -423,7 +423,8 @@ impl Journal {
             || self.checkpoints_wanted.load(Ordering::Acquire)
     }
 
-    /// Returns the most bytes that one group pages out, or replaces by rewriting chunks.
+    /// Returns the most bytes that one group pages out, copies to retire records, releases in held
+    /// checkpoints, or replaces by rewriting chunks.
     pub(crate) fn step_bytes(&self) -> usize {
         self.backlog_max.0.load(Ordering::Relaxed).saturating_mul(PAGED_MAX_BACKLOGS)
     }

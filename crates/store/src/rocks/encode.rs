@@ -21,8 +21,11 @@ const POINT_DELETES_MAX: u64 = 256;
 /// Extra capacity for the marks and the retired records of a typical batch.
 const FRAMING: usize = 1024;
 
-/// Extra capacity for the keys, checksums and index of a chunk, which has the most of any item.
-const ITEM_FRAMING: usize = 256;
+/// Extra capacity for the keys, checksums and index of a new chunk.
+const CHUNK_FRAMING: usize = 256;
+
+/// The same for a checkpoint or a dropped chunk.
+const KEY_FRAMING: usize = 64;
 
 /// The changes to apply to the in-memory state once a batch is written.
 pub(super) struct Change {
@@ -84,8 +87,8 @@ pub(super) fn encode(
 
 /// Estimates the size of the encoded batch. A buffer that grows holds all data twice meanwhile.
 fn capacity_for(batch: &Batch) -> usize {
-    let n_items = batch.chunks.len() + batch.dropped_chunks.len() + batch.checkpoints.len();
-    batch.bytes() as usize + n_items * ITEM_FRAMING + FRAMING
+    let n_keys = batch.dropped_chunks.len() + batch.checkpoints.len();
+    batch.bytes() as usize + batch.chunks.len() * CHUNK_FRAMING + n_keys * KEY_FRAMING + FRAMING
 }
 
 struct Encoder<'a> {

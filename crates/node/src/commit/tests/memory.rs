@@ -84,7 +84,7 @@ fn checkpoints_behind_a_wide_backlog_are_written_in_steps() {
         largest = largest.max(group.checkpoint_bytes());
         bench.write(group);
     }
-    // One step may have waited for its group, and another is new.
+    // A group may release one step and copy another.
     assert!((1..5 * BACKLOG_BYTES).contains(&largest), "{largest}");
     assert!(bench.node.commit().checkpoints().record_sizes().iter().sum::<u64>() <= 1 << 20);
 }
