@@ -58,6 +58,7 @@ pub(super) fn check(run: &mut Run) {
         return;
     };
     let Some(before) = count(id, scene) else { return };
+    let n_held: usize = run.users.iter().flatten().map(|user| user.n_held(queue)).sum();
     trace!(
         scene,
         "{} gets {feature:?}, which removes {n_announced}", scene.plan.queues[queue].name
@@ -73,12 +74,12 @@ pub(super) fn check(run: &mut Run) {
 
     let Some(after) = count(id, &run.scene) else { return };
     let n_removed = before.n_live - after.n_live;
-    // A consumer can take a delayed message that the limit would have removed.
-    let n_taken = if feature == Feature::DropsHead {
-        after.n_unacked.saturating_sub(before.n_unacked)
-    } else {
-        0
-    };
+    // A consumer can take a delayed message that the limit would have removed. An expired one
+    // stays only for a client that still holds it from before a takeover.
+    let mut n_taken = after.n_unacked.saturating_sub(before.n_unacked);
+    if feature == Feature::Expiry {
+        n_taken = n_taken.min((n_held as u64).saturating_sub(before.n_unacked));
+    }
     assert!(
         n_removed == n_announced.saturating_sub(n_taken),
         "H1: a preview has counted {n_announced} messages, and {n_removed} are removed"

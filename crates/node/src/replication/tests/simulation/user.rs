@@ -167,6 +167,11 @@ impl User {
         }
     }
 
+    /// Returns the number of its unsettled deliveries from a queue.
+    pub(super) fn n_held(&self, queue: usize) -> usize {
+        self.consuming.n_held(queue)
+    }
+
     /// Forgets the deliveries that have a visibility timeout, without settling them.
     pub(super) fn leave_to_timeouts(&mut self, scene: &Scene) {
         // Only there does a timeout return the delivery's share of the prefetch limit.

@@ -227,6 +227,10 @@ impl Consuming {
         !self.held.is_empty()
     }
 
+    pub(super) fn n_held(&self, queue: usize) -> usize {
+        self.held.iter().filter(|held| held.queue == queue).count()
+    }
+
     pub(super) fn is_calling(&self) -> bool {
         self.get.is_some() || self.consumer.as_ref().is_some_and(|it| it.phase != Phase::Running)
     }
