@@ -29,7 +29,9 @@ pub use self::closes::{CloseCounts, CloseReason};
 pub use self::holders::Holder;
 pub use self::line::Admission;
 pub use self::stalled::StalledPublishes;
-pub use leveret_model::block::UNCOUNTED_BYTES_MAX;
+
+/// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
+pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
 /// The least value of [`MemoryLimits::copies_max`].
 const COPIES_BYTES_MIN: usize = 8 << 20;

@@ -21,8 +21,8 @@ use std::ops::Range;
 /// per-block work, and small enough that one unacknowledged record pins little memory.
 pub const BLOCK_TARGET: usize = 64 * 1024;
 
-/// The size up to which a message, or a connection's unwritten output, needs no room in the memory
-/// budget. A larger body carries its charge, which a copy of it would lack.
+/// The size above which a body carries a charge of the memory budget, which a copy would lack.
+#[doc(hidden)]
 pub const UNCOUNTED_BYTES_MAX: usize = 32 * 1024;
 
 /// The size of a block's first allocation, chosen so that an idle queue stays small.
