@@ -309,6 +309,13 @@ impl CreditSubscriber {
         tags
     }
 
+    /// Returns whether the consumer must get nothing until its client settles a delivery.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.subscriber.outstanding.is_suspended(self.id)
+    }
+
     /// Like [`Subscriber::close`], at the client's request. Only a classic queue counts the
     /// unsettled deliveries as failed.
     // rabbitmq: AMQP 1.0 detach, seen with 4.3

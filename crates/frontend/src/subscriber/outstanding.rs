@@ -365,6 +365,10 @@ impl Outstanding {
         self.released.get_or_insert_default()
     }
 
+    pub(super) fn is_suspended(&self, consumer: ConsumerId) -> bool {
+        self.released.as_ref().is_some_and(|released| released.is_resting(consumer))
+    }
+
     /// Serves the consumers again that wait for a late settlement.
     #[inline]
     pub(super) fn resume(&mut self, broker: &mut impl Broker) {
@@ -439,8 +443,7 @@ impl Outstanding {
             let oldest_tag = oldest_tags.get(source);
             view.oldest = oldest_tag.map(|tag| self.times.of(*tag));
             view.is_oldest_overtaken = oldest_tag.is_some_and(|tag| *tag < acked_tag);
-            let released = self.released.as_ref().zip(source.1);
-            view.is_released = released.is_some_and(|(all, id)| all.is_resting(id));
+            view.is_released = source.1.is_some_and(|id| self.is_suspended(id));
             view.progress = progress;
             let n_recent = progress.n_recently_acked + progress.n_recently_requeued;
             source.1.is_some() || view.n_unacked + n_recent > 0

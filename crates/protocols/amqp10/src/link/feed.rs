@@ -15,6 +15,8 @@ use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, Input, LinkFlow, Modification,
     ModifyError, Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
+use leveret_model::format::QueueFormat;
+use leveret_model::view::holders::REST_UNTIL_SETTLED;
 use leveret_model::{Delivery, Record, Seq, Settlement, Timestamp};
 
 use super::sender::{Parts, Sender, Wire, stored};
@@ -209,6 +211,27 @@ impl QueueFeed {
         let late = self.credit.check_timeouts(input, cx);
         self.has_timed_out |= !late.is_empty();
         late
+    }
+
+    /// Returns whether the client must get nothing, because it has settled nothing since a timeout.
+    #[inline]
+    pub(super) fn is_suspended(&self) -> bool {
+        self.has_timed_out && !self.plan.is_stream && self.credit.is_suspended()
+    }
+
+    /// Puts back what a suspended consumer was sent: a leader does not know of a suspension from
+    /// before a failover or a reconnect.
+    #[cold]
+    pub(super) fn suspend_again<B: Broker>(
+        &mut self,
+        sender: &mut Sender,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        // An older leader may ignore the suspension, and send the same messages without end.
+        if cx.broker.environment().level.queue_format() >= QueueFormat::V4 {
+            cx.broker.rest(self.credit.queue(), self.credit.id(), REST_UNTIL_SETTLED);
+            self.put_back_held(sender, 0, cx);
+        }
     }
 
     /// Fails if a consumer timeout has fired on a queue with a single active consumer. A Service

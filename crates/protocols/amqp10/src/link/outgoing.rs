@@ -128,6 +128,7 @@ impl Outgoing {
         wire: &mut Wire<'_>,
     ) {
         let Feed::Queue(queue) = &mut self.feed else { unreachable!("only a queue delivers") };
+        self.sender.holds_all = queue.is_suspended();
         let QueueFeed { plan, credit, skipped, .. } = &mut **queue;
         let mut stats = std::mem::take(&mut wire.channel.stats);
         let sink = &mut Sink {
@@ -222,10 +223,13 @@ impl Outgoing {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled<bool> {
-        if let Feed::Queue(queue) = &self.feed
-            && queue.check_cancelled(cx)?
-        {
-            return Ok(true);
+        if let Feed::Queue(queue) = &mut self.feed {
+            if queue.check_cancelled(cx)? {
+                return Ok(true);
+            }
+            if self.sender.n_held() > 0 && queue.is_suspended() {
+                queue.suspend_again(&mut self.sender, &mut cx.for_subscriber(&mut channel.stats));
+            }
         }
         self.resume(channel, cx);
         if let Some((size, max)) = self.sender.oversize.zip(self.sender.bytes_max) {

@@ -33,6 +33,8 @@ pub(super) struct Sender {
     pub(super) oversize: Option<usize>,
     /// The subscriber's tag of the last pre-settled message that is completely written.
     pub(super) last_settled: Option<u64>,
+    /// Whether [`Self::send`] holds even the messages that it could send.
+    pub(super) holds_all: bool,
     /// The messages that have no frame on the wire.
     held: VecDeque<Held>,
     /// The message that has some.
@@ -173,6 +175,7 @@ impl Sender {
             credit: 0,
             oversize: None,
             last_settled: None,
+            holds_all: false,
             held: VecDeque::new(),
             unfinished: None,
             held_bytes: 0,
@@ -207,7 +210,7 @@ impl Sender {
     /// Sends a message as far as possible, and holds the rest.
     #[inline]
     pub(super) fn send(&mut self, message: Parts<'_>, wire: &mut Wire<'_>) {
-        if self.is_idle() && self.can_begin(message.len(), wire.channel) {
+        if !self.holds_all && self.is_idle() && self.can_begin(message.len(), wire.channel) {
             let mut progress = self.begin(message.tag, wire.channel);
             if !self.put_frames(&message, &mut progress, wire) {
                 self.held_bytes += message.len();

@@ -1,8 +1,9 @@
 //! Tests of links on which the client receives.
 
 use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
-use leveret_frontend::contract::{Event, Protocol as _};
+use leveret_frontend::contract::{Broker as _, Event, Protocol as _};
 use leveret_frontend::{ConnectionSettings, Peer};
+use leveret_model::ConsumerId;
 
 use super::*;
 use crate::limits::{
@@ -168,6 +169,26 @@ fn timed_out_consumer_gets_nothing_until_it_settles() {
     assert_eq!(world.lines(), ["a", "0..=0 released?"]);
     world.put(outcome(0, DeliveryState::Accepted));
     assert_eq!(world.lines(), ["a"]);
+}
+
+#[test]
+fn timed_out_consumer_gets_nothing_from_a_new_leader() {
+    let mut world = with_queue("quorum", &[]);
+    let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
+    world.publish(["a"]);
+    world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
+    world.put(credit(1, 9));
+    world.pass(2000);
+    assert_eq!(world.lines(), ["a", "0..=0 released?"]);
+    // A new leader resumes the node's first consumer without its suspension.
+    let queue = world.node.topology().queue("/", "q").unwrap().id;
+    world.node.rest(queue, ConsumerId(1), 0);
+    world.pass(10);
+    world.publish(["b"]);
+    assert_eq!(world.lines(), ["0..=0 accepted"]);
+    assert_eq!(world.counts(), (2, 0));
+    world.put(outcome(0, DeliveryState::Accepted));
+    assert_eq!(world.lines(), ["a", "b"]);
 }
 
 #[test]
