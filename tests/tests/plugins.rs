@@ -115,6 +115,20 @@ fn socket_that_was_open_at_disable_cannot_log_in() {
 }
 
 #[test]
+fn http_request_that_had_begun_at_disable_cannot_log_in() {
+    let Some(node) = Node::start() else { return };
+    let mut client = TcpStream::connect(node.broker.management()).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    client.write_all(b"GET /api/whoami HTTP/1.1\r\nhost: localhost\r\n").unwrap();
+    node.run("plugins enable rabbitmq_management", 0);
+    node.run("plugins disable rabbitmq_management", 0);
+    let (login, mut reply) = (b"authorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\r\n", String::new());
+    // The socket may be reset.
+    _ = client.write_all(login).and_then(|()| client.read_to_string(&mut reply));
+    assert!(!reply.contains("guest"), "{reply}");
+}
+
+#[test]
 fn offline_change_leaves_the_broker_alone() {
     let Some(node) = Node::start() else { return };
     let [stomp] = node.assign(["stomp"]);

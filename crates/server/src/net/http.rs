@@ -11,6 +11,8 @@ use crate::net::proxy::Proxies;
 use crate::net::tls::Certificates;
 use crate::net::write_timeout::WriteTimeout;
 use axum::Router;
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -127,6 +129,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     }
     let stream = Peekable::new(stream);
     let shared = stream.clone();
+    let is_closing = closing.clone();
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);
         request.extensions_mut().insert(shared.clone());
@@ -134,8 +137,14 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         let uri = request.uri().clone();
         let head_meter = head_meter.clone();
         head_meter.suspend();
-        let response = router.call(request);
+        // A graceful shutdown waits for the rest of a head that has begun.
+        let response = (!*is_closing.borrow()).then(|| router.call(request));
         async move {
+            let Some(response) = response else {
+                return Ok(
+                    (StatusCode::SERVICE_UNAVAILABLE, "the listener is closed").into_response()
+                );
+            };
             response.await.inspect(|response| {
                 head_meter.restart();
                 let status = response.status().as_u16();
