@@ -26,6 +26,19 @@ fn only_a_listed_client_gets_a_copy_for_each_subscription() {
 }
 
 #[test]
+fn identifier_of_two_filters_gets_one_copy_with_the_higher_qos() {
+    for qos in [[0, 1], [1, 0]] {
+        let mut world = world();
+        let [client, sender] = ["nodered1", "b"].map(|id| world.clean(id));
+        for (id, filter, qos) in [(1, "t", qos[0]), (1, "+", qos[1]), (2, "t/#", 2)] {
+            world.ask(client, &packet(0x82, &[&[0, 1, 2, 0x0B, id], &text(filter), &[qos]]));
+        }
+        world.send(sender, &publish(0x34, "t", 1, "m"));
+        assert_eq!(world.packets(client), [copy(0x32, 32_769, 1), copy(0x34, 1, 2)]);
+    }
+}
+
+#[test]
 fn copies_wait_for_the_window() {
     let mut world = World::new(crate::Settings { prefetch: 1, ..settings() });
     let [client, sender] = ["nodered1", "b"].map(|id| world.clean(id));

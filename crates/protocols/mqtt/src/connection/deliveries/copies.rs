@@ -58,7 +58,9 @@ impl Deliveries {
             if options.id == highest.id || copies.sent.contains(&options.id) {
                 continue;
             }
-            let qos = options.qos.min(qos_max);
+            // Several filters can share an identifier.
+            let same_id = grant.identified.iter().filter(|other| other.id == options.id);
+            let qos = same_id.fold(0, |qos, other| other.qos.max(qos)).min(qos_max);
             let id = match qos {
                 0 => Some(0),
                 _ if self.in_flight.len() >= self.window => None,
