@@ -114,7 +114,8 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
             if unavailable.is_none() && facts.pause.is_none() {
                 consumers::delivery(&facts.settings, &leader.flow, &mut findings);
             }
-            if is_stream && leader.troubles.requeue_loop.is_some() {
+            findings.extend(troubles::requeuing_group(&leader.troubles));
+            if is_stream && findings.iter().any(|finding| finding.cause == Cause::RequeueLoop) {
                 // The group waits for that message, whatever its prefetch.
                 findings.retain(|finding| finding.cause != Cause::PrefetchFull);
             }

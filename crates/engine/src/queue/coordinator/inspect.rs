@@ -90,14 +90,16 @@ impl Queue {
         let consumers = self.delivery.consumers().into_iter().flat_map(|consumers| consumers.all());
         let mut released = consumers.filter(|it| !it.is_cancelled() && resting::is_released(it));
         let troubles = self.log.discards.troubles();
+        let stream = match &self.delivery {
+            Stream(stream) => Some(stream),
+            Work(_) => None,
+        };
         Troubles {
             requeue_loop: troubles.and_then(|it| it.requeue_loop(&self.log.messages, now)),
             lost_letters: troubles.and_then(|it| it.lost_letters()),
             held_letters: troubles.and_then(|it| it.held_letters(now)),
-            blocked_group: match &self.delivery {
-                Stream(stream) => stream.describe_blocked_group(),
-                Work(_) => None,
-            },
+            blocked_group: stream.and_then(|it| it.describe_blocked_group()),
+            requeuing_group: stream.and_then(|it| it.describe_requeuing_group()),
             released: released.next().map(|it| Arc::clone(&it.spec.tag)),
         }
     }

@@ -201,6 +201,12 @@ impl StreamDelivery {
     /// Removes the messages of a stream before the offset `end`.
     fn drop_before(&mut self, log: &mut Log, end: u64, fx: &mut Effects) {
         let (first, _) = log.offsets();
+        let offsets = log.tables.expect_stream().references.offsets();
+        // A group that is behind already was reported then.
+        let overtaken = offsets.filter(|(_, stored)| (first..end).contains(&stored.next()));
+        if let [(group, _), others @ ..] = &overtaken.collect::<Vec<_>>()[..] {
+            self.groups.note_overtaken(group, others.len());
+        }
         let mut ranges = Vec::new();
         push_seq_ranges(LEVEL, first..end, &mut ranges);
         for range in ranges {

@@ -130,6 +130,8 @@ fn requeue_loop_in_a_stream_is_not_blamed_on_the_prefetch() {
     let stream = StreamSettings { max_bytes: None, max_age: None, segment_bytes: 1000 };
     Arc::make_mut(&mut facts.settings).stream = Some(Box::new(stream));
     assert_finds(&facts, &[(Cause::PrefetchFull, "'c0'")]);
+    leader(&mut facts).troubles.requeuing_group = Some("group 'g' waits".into());
+    assert_finds(&facts, &[(Cause::RequeueLoop, "group 'g'")]);
     leader(&mut facts).troubles.requeue_loop = Some(RequeueLoop::default());
     assert_finds(&facts, &[(Cause::RequeueLoop, "x-delivery-limit")]);
 }

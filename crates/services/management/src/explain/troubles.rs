@@ -11,6 +11,9 @@ use leveret_model::{Overflow, QueueSettings, Timestamp};
 /// How long a loss of dead letters is reported, in milliseconds.
 pub(super) const LOSS_REPORTED_MS: u64 = 15 * 60_000;
 
+const GROUP_REQUEUE_ADVICE: &str = "The stored offset of its group cannot pass it. Fix the \
+    consumer, or give it the arguments x-delivery-limit and x-dead-letter-exchange.";
+
 /// Returns the finding of a pause. Every node uses the same words.
 pub(crate) fn paused(Pause { by, at }: &Pause, settings: &QueueSettings) -> Finding {
     let warning = pause_warning(settings).map(|text| format!(" {text}")).unwrap_or_default();
@@ -68,6 +71,12 @@ pub(crate) fn of_consumers(
     findings.into_iter()
 }
 
+/// Returns a finding if a requeued message holds back a stream's group, and is in no loop yet.
+pub(super) fn requeuing_group(troubles: &Troubles) -> Option<Finding> {
+    let wait = troubles.requeuing_group.as_ref().filter(|_| troubles.requeue_loop.is_none())?;
+    Some(Cause::RequeueLoop.finding(format!("The {wait}."), GROUP_REQUEUE_ADVICE))
+}
+
 fn requeue_loop(found: &RequeueLoop, is_stream: bool) -> Finding {
     let by = match (&found.by, found.n_consumers) {
         (None, _) => "by a client of basic.get".to_owned(),
@@ -79,8 +88,7 @@ fn requeue_loop(found: &RequeueLoop, is_stream: bool) -> Finding {
     };
     let time = period(found.last_at.since(found.first_at));
     let advice = if is_stream {
-        "The stored offset of its group cannot pass it. Fix the consumer, or give it the \
-         arguments x-delivery-limit and x-dead-letter-exchange."
+        GROUP_REQUEUE_ADVICE
     } else {
         "Fix the consumer, or give the queue a requeue-limit and a dead-letter exchange. \
          `leveret queue unacked QUEUE` shows the message while it is held."

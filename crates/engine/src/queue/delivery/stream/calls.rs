@@ -173,8 +173,13 @@ impl StreamDelivery {
                 self.admit_offset(log, reference)?;
                 let stored = StoredOffset(Some(*offset));
                 let read_beyond = stored.next()..self.groups.end_of_repeats(reference);
+                let (_, end) = log.offsets();
+                let earlier = log.tables.expect_stream().references.offset(reference);
                 let answer = self.track(log, reference, Action::StoreOffset(stored), fx)?;
                 self.groups.mark_repeats(reference, read_beyond);
+                if stored.next() > end && earlier.is_none_or(|it| it.next() <= end) {
+                    self.groups.note_ahead(reference, *offset);
+                }
                 answer
             }
             StreamCall::ResetOffset { reference, to } => {

@@ -44,6 +44,10 @@ pub(in crate::queue) use progress::{GroupProgress, MessageState};
 /// time. A client that has forgotten one delivery must not stop a partition for good.
 const KEPT_ALIVE_TIMES_MAX: u64 = 8;
 
+/// The events of a group whose position is before the first message, or beyond the end.
+const OVERTAKEN: &str = "stream.group_overtaken";
+const AHEAD: &str = "stream.group_ahead";
+
 /// The groups that have members.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct ConsumerGroups {
@@ -458,16 +462,35 @@ impl ConsumerGroups {
             && let Some(group) = self.names.get(&id)
         {
             let (event, cause) = if expected < actual {
-                (
-                    "stream.group_overtaken",
-                    format!("{} unread messages were removed", actual - expected),
-                )
+                (OVERTAKEN, format!("{} unread messages were removed", actual - expected))
             } else {
-                ("stream.group_ahead", format!("its position {expected} is beyond the end"))
+                (AHEAD, format!("its position {expected} is beyond the end"))
             };
             let detail = format!("group '{group}' continues at offset {actual}, because {cause}");
             self.incidents.push(GroupIncident { event, detail });
         }
+    }
+
+    /// Reports that unread messages of a group, and of `n_others`, are being removed.
+    pub(in crate::queue) fn note_overtaken(&mut self, group: &str, n_others: usize) {
+        let others = if n_others > 0 { format!(" and of {n_others} more") } else { String::new() };
+        let detail =
+            format!("messages after the stored offset of group '{group}'{others} were removed");
+        self.incidents.push(GroupIncident { event: OVERTAKEN, detail });
+    }
+
+    /// Reports that a group has stored an offset that no message has.
+    pub(in crate::queue) fn note_ahead(&mut self, group: &str, offset: u64) {
+        let detail = format!("group '{group}' has stored offset {offset}, which is beyond the end");
+        self.incidents.push(GroupIncident { event: AHEAD, detail });
+    }
+
+    /// Describes the first group with members that has a requeued message to settle.
+    pub(in crate::queue) fn describe_requeue(&self) -> Option<String> {
+        self.by_name.keys().find_map(|group| {
+            let offset = self.progress.get(group)?.first_returned()?;
+            Some(format!("group '{group}' waits for the requeued message at offset {offset}"))
+        })
     }
 
     pub(in crate::queue) fn take_incidents(&mut self) -> Vec<GroupIncident> {

@@ -82,6 +82,10 @@ impl StreamDelivery {
         self.groups.describe_refused_letter()
     }
 
+    pub(in crate::queue) fn describe_requeuing_group(&self) -> Option<String> {
+        self.groups.describe_requeue()
+    }
+
     pub(in crate::queue) fn answer_group_letter(
         &mut self,
         log: &mut Log,

@@ -445,15 +445,52 @@ fn group_that_continues_elsewhere_than_at_its_offset_is_reported() {
     let mut bench = Bench::with_messages(9);
     bench.ask(StreamCall::StoreOffset { reference: "g".into(), offset: 0 }).unwrap();
     bench.ask(StreamCall::Truncate { before: Start::Offset(3) }).unwrap();
+    bench.incidents();
     bench.join(member(1, ACKS, None)).unwrap();
+    assert_eq!(bench.incidents(), ["stream.group_overtaken"]);
     bench.ask(StreamCall::Truncate { before: Start::Offset(6) }).unwrap();
+    bench.incidents();
     assert_eq!(bench.take(1), same(6..9));
-    assert_eq!(bench.incidents(), ["stream.group_overtaken"; 2]);
+    assert_eq!(bench.incidents(), ["stream.group_overtaken"]);
     bench.settle(1, 6, 3, Settlement::Ack);
     bench.cancel(1);
     bench.ask(StreamCall::StoreOffset { reference: "g".into(), offset: 100 }).unwrap();
+    bench.incidents();
     bench.join(member(2, ACKS, None)).unwrap();
     assert_eq!(bench.incidents(), ["stream.group_ahead"]);
+}
+
+#[test]
+fn group_without_members_is_reported_once_when_its_offset_leaves_the_stream() {
+    let mut bench = Bench::with_messages(9);
+    let store = |offset| StreamCall::StoreOffset { reference: "g".into(), offset };
+    let truncate = |end| StreamCall::Truncate { before: Start::Offset(end) };
+    for (call, events) in [
+        (store(2), vec![]),
+        (truncate(3), vec![]),
+        (truncate(4), vec!["stream.group_overtaken"]),
+        (truncate(5), vec![]),
+        (store(8), vec![]),
+        (store(9), vec!["stream.group_ahead"]),
+        (store(10), vec![]),
+    ] {
+        bench.ask(call.clone()).unwrap();
+        assert_eq!(bench.incidents(), events, "{call:?}");
+    }
+}
+
+#[test]
+fn group_is_described_from_its_first_requeue_until_that_message_is_settled() {
+    let mut bench = Bench::with_messages(2);
+    bench.join(member(1, ACKS, None)).unwrap();
+    assert_eq!(bench.take(1), same(0..2));
+    bench.settle(1, 0, 1, Settlement::Ack);
+    assert_eq!(bench.queue.troubles(bench.now).requeuing_group, None);
+    bench.settle(1, 1, 1, Settlement::Requeue);
+    assert_eq!(bench.take(1).len(), 1);
+    assert!(bench.queue.troubles(bench.now).requeuing_group.unwrap().ends_with("offset 1"));
+    bench.settle(1, 1, 1, Settlement::Ack);
+    assert_eq!(bench.queue.troubles(bench.now).requeuing_group, None);
 }
 
 #[test]

@@ -94,6 +94,11 @@ impl GroupProgress {
         self.repeats.last().map_or(0, |run| run.end)
     }
 
+    /// Returns the oldest offset that has come back and is not settled.
+    pub(super) fn first_returned(&self) -> Option<u64> {
+        self.returns.keys().next().copied()
+    }
+
     /// Returns the offsets in `range` that have failed more than `limit` times.
     pub(super) fn over_limit(&self, range: Range<u64>, limit: u32) -> RangeSet {
         let mut over = RangeSet::new();
