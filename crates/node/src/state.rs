@@ -110,7 +110,7 @@ pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, Usage, add_delivered, declare_counts, is_state_stream,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
-pub(crate) use self::received::unpack_received;
+pub(crate) use self::received::{unpack_received, wrap_bodies};
 pub(crate) use self::removal::Removal;
 pub(crate) use self::replays::{Replay, SteppedReplay};
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};

@@ -41,8 +41,10 @@ impl SealedGroup {
             return Ok(Vec::new());
         }
         let find = |slot, _| self.quarantined.get(&slot).cloned();
-        let found =
-            scan_store(store, QueueFormat::Legacy, &find, &mut |_, _, _| {})?.queues.into_iter();
+        // The writer holds these queues only while it exports them.
+        let uncounted = Arc::default();
+        let scan = scan_store(store, QueueFormat::Legacy, &uncounted, &find, &mut |_, _, _| {})?;
+        let found = scan.queues.into_iter();
         let replicas = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
         let mut replicas = replicas.collect::<Result<Vec<_>, _>>()?;
         replicas.retain(|replica| replica.queue.counts().ready > 0);

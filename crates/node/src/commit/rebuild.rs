@@ -89,7 +89,8 @@ impl ReplicaRebuilder {
             let (cell, _) = due.get(&id)?;
             (cell.journal.slot() == Some(slot)).then(|| Arc::clone(cell))
         };
-        let scan = scan_store(store, self.state.peers().queue_format(), &find, &mut |_, _, _| {})?;
+        let format = self.state.peers().queue_format();
+        let scan = scan_store(store, format, self.state.memory(), &find, &mut |_, _, _| {})?;
         for found in scan.queues.into_values() {
             let cell = Arc::clone(&found.cell);
             let (recovery, driver) = found.finish(false)?;

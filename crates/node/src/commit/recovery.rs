@@ -167,6 +167,7 @@ impl QueueRecovery {
         let scan = scan_store(
             store,
             self.state.peers().queue_format(),
+            self.state.memory(),
             &find,
             &mut |gcn, bytes, queues| {
                 report.records += 1;

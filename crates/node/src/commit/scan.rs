@@ -1,9 +1,11 @@
 //! Reads the checkpoints, chunk indexes and commit records of queues from the store. Startup
 //! recovery, replica rebuilds and quarantine all use this scan.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use leveret_cluster::replication::Entry;
 use leveret_cluster::replication::stored::{
     CheckpointHead, LogWrite, Producers, ReplicaRecovery, decode_writes,
@@ -13,6 +15,7 @@ use leveret_engine::queue::storage::ops::encode::{CommitRecordReader, LoggedChun
 use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
 use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{QueueFormat, QueueId, Seq};
+use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
 use super::encode::is_note;
@@ -21,7 +24,7 @@ use super::format::{
     split_entry, split_head,
 };
 use super::window::{Ops, Relocation};
-use crate::state::{IdMap, QueueCell, decode_entry_ops};
+use crate::state::{IdMap, QueueCell, decode_entry_ops, wrap_bodies};
 
 /// The reason why a recovery failed.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +70,8 @@ const ADVICE: &str =
 pub(crate) struct StoredQueue {
     pub(crate) cell: Arc<QueueCell>,
     recovery: Recovery,
+    /// Counts the large bodies that are replayed.
+    memory: Arc<MemoryBudget>,
     pub(super) replica: Option<ReplicaRecovery>,
     /// All log entries in the records so far. They are replayed if the log ends, because the
     /// checkpoint of the then unreplicated queue has no log header but may still need them.
@@ -89,6 +94,7 @@ impl StoredQueue {
         version: u8,
         bytes: &[u8],
         format: QueueFormat,
+        memory: &Arc<MemoryBudget>,
     ) -> Result<Self, String> {
         let mut recovery = Recovery::in_format(format);
         let mut replica = None;
@@ -108,6 +114,7 @@ impl StoredQueue {
         Ok(Self {
             cell,
             recovery,
+            memory: Arc::clone(memory),
             replica,
             entries: BTreeMap::new(),
             began: OpIndex::default(),
@@ -149,7 +156,8 @@ impl StoredQueue {
 
     fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
         self.recovery.note_op_index(index);
-        for (index, op) in decode_entry(index, entry)? {
+        for (index, mut op) in decode_entry(index, entry)? {
+            wrap_bodies(&mut op, |body| self.memory.track(body));
             self.recovery.replay_op(index, op);
         }
         Ok(())
@@ -193,6 +201,7 @@ impl StoredQueue {
     fn replay(
         &mut self,
         record: &mut CommitRecordReader<'_>,
+        bodies: &RecordBodies,
         at: usize,
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
@@ -207,7 +216,8 @@ impl StoredQueue {
         }
         let Some(encoded) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
             for op in read_ops_from(record, at..at + bytes.len()) {
-                let (index, op) = op.map_err(|error| error.to_string())?;
+                let (index, mut op) = op.map_err(|error| error.to_string())?;
+                wrap_bodies(&mut op, |body| bodies.track(body, &self.memory));
                 last = index;
                 self.recovery.replay_op(index, op);
             }
@@ -225,6 +235,20 @@ impl StoredQueue {
             self.replay_write(write)?;
         }
         Ok((last, relocation))
+    }
+}
+
+/// The large bodies of one commit record by their address, so that each counts once for all queues.
+#[derive(Default)]
+struct RecordBodies(RefCell<BTreeMap<(*const u8, usize), Bytes>>);
+
+impl RecordBodies {
+    fn track(&self, body: Bytes, memory: &Arc<MemoryBudget>) -> Bytes {
+        if body.len() <= UNCOUNTED_BYTES_MAX {
+            return body;
+        }
+        let key = (body.as_ptr(), body.len());
+        self.0.borrow_mut().entry(key).or_insert_with(|| memory.track(body)).clone()
     }
 }
 
@@ -252,14 +276,15 @@ impl StoreScan {
         slot: Slot,
         bytes: &[u8],
         format: QueueFormat,
+        memory: &Arc<MemoryBudget>,
         find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     ) -> Result<(), String> {
         let (version, id, rest) = split_head(bytes)?;
         let id = (version != VERSION_INCOMING).then_some(id);
         match id.and_then(|id| find(slot, id)) {
             Some(cell) => {
-                self.queues
-                    .insert(slot, StoredQueue::from_checkpoint(cell, version, rest, format)?);
+                let queue = StoredQueue::from_checkpoint(cell, version, rest, format, memory)?;
+                self.queues.insert(slot, queue);
             }
             None => self.unclaimed.push((slot, id)),
         }
@@ -272,13 +297,14 @@ impl StoreScan {
 pub(super) fn scan_store(
     store: &dyn MessageStore,
     format: QueueFormat,
+    memory: &Arc<MemoryBudget>,
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
 ) -> Result<StoreScan, RecoveryError> {
     let mut scan = StoreScan::default();
     let mut failed = None;
     store.checkpoints(&mut |slot, bytes| {
-        if let Err(what) = scan.add_checkpoint(slot, bytes, format, find) {
+        if let Err(what) = scan.add_checkpoint(slot, bytes, format, memory, find) {
             failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
         }
     })?;
@@ -308,13 +334,14 @@ fn replay_record(
 ) -> Result<Vec<Ops>, String> {
     let mut all = Vec::new();
     let mut read = CommitRecordReader::new(record);
+    let bodies = RecordBodies::default();
     let mut left = record;
     while !left.is_empty() {
         let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
         left = rest;
         // The queue is deleted, or not part of this scan.
         let Some(found) = queues.get_mut(&slot) else { continue };
-        let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
+        let last = found.replay(&mut read, &bodies, record.len() - rest.len() - ops.len(), ops);
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
         let journal = &found.cell.journal;

@@ -329,7 +329,9 @@ impl ChunkRepair {
         let mut turn = Turn::new(now);
         let restored = self.executor.with_queue(cell, &mut turn, |queue, fx| {
             let is_current = cell.journal.slot() == Some(key.slot) && !cell.journal.is_deleted();
-            is_current.then(|| queue.restore_chunk(chunk_id(key), excerpts, if_absent, now, fx))?
+            let track = |chunk| self.state.memory().track(chunk);
+            is_current
+                .then(|| queue.load_excerpts(chunk_id(key), excerpts, if_absent, track, now, fx))?
         });
         if restored.is_some() {
             self.executor.retry_gets(cell, &mut turn);

@@ -173,7 +173,7 @@ impl Queue {
             return true;
         }
         if self.log.replica.is_leader() {
-            self.restore_chunk(id, &[], IfAbsent::Drop, now, fx);
+            self.load_excerpts(id, &[], IfAbsent::Drop, |empty| empty, now, fx);
         } else {
             self.log.abandon_load(id);
         }
@@ -273,12 +273,14 @@ impl Queue {
     }
 
     /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
-    /// changes nothing.
-    pub fn restore_chunk(
+    /// changes nothing. The assembled chunk passes through `track`, which must keep its contents.
+    #[doc(hidden)]
+    pub fn load_excerpts(
         &mut self,
         id: ChunkId,
         excerpts: &[Excerpt],
         if_absent: IfAbsent,
+        track: impl FnOnce(Bytes) -> Bytes,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Option<Restored> {
@@ -292,6 +294,7 @@ impl Queue {
         if !absent.is_empty() && (if_absent == IfAbsent::Wait || !self.log.replica.is_leader()) {
             return None;
         }
+        let data = track(data);
         // This ends the wait of the delayed messages for the chunk.
         self.log.parked.read_due_ahead(
             &mut self.log.messages[at],

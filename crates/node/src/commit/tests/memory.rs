@@ -102,6 +102,19 @@ fn publishers_are_throttled_while_paging_waits_for_the_writer() {
 }
 
 #[test]
+fn replayed_body_counts_once_until_it_is_paged_out() {
+    const BODY_BYTES: usize = 1 << 20;
+    let bench = Bench::new();
+    bench.publish_to_both(&vec![7; BODY_BYTES].into());
+    bench.commit();
+    let after = bench.crash();
+    assert_eq!(after.node.memory().used(), BODY_BYTES);
+    after.node.limit_memory(0);
+    after.commit();
+    assert_eq!(after.node.memory().used(), 0);
+}
+
+#[test]
 fn paging_request_that_cannot_be_served_costs_one_group() {
     let bench = Bench::new();
     bench.node.state().journal().request_paging(1 << 30);

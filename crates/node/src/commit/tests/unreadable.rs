@@ -79,7 +79,7 @@ fn unreadable_uncommitted_entry_fails_recovery() {
     let head = checkpoint(slot, replica_head(bench.main.id, &CheckpointHead::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
     let find = |_, id| bench.node.state().queues().get(id);
-    let found = scan_store(&store, QueueFormat::V2, &find, &mut |_, _, _| {})
+    let found = scan_store(&store, QueueFormat::V2, bench.node.memory(), &find, &mut |_, _, _| {})
         .unwrap()
         .queues
         .remove(&slot)

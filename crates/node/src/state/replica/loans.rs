@@ -11,13 +11,13 @@ use bytes::Bytes;
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::replication::{Entry, OpLog, Payload};
 use leveret_engine::Corrupt;
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::queue::storage::ops::encode::read_ops_sharing;
-use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX, with_guard};
 use parking_lot::Mutex;
 
 use super::applier::{EntryOps, decode_entry_ops};
-use crate::state::received::SHARED_BYTES_MIN;
+use crate::state::received::{SHARED_BYTES_MIN, wrap_bodies};
 
 /// The divisor of a body's size that gives the other bytes which it may keep alive, in an entry
 /// below [`SHARED_BYTES_MIN`].
@@ -57,13 +57,9 @@ impl Loans {
         let mut ops = read_ops_sharing(&whole).collect::<Result<EntryOps, Corrupt>>()?;
         let loans = RefCell::new(Vec::new());
         for (_, op) in &mut ops {
-            if let QueueOp::Publish { block, .. } | QueueOp::Refuse { block, .. } = op
-                && let Some(block) = Arc::get_mut(block)
-            {
-                block.wrap_bodies(|body| {
-                    lend_or_copy(body, whole.len(), memory, &mut loans.borrow_mut())
-                });
-            }
+            wrap_bodies(op, |body| {
+                lend_or_copy(body, whole.len(), memory, &mut loans.borrow_mut())
+            });
         }
         let loans = loans.into_inner();
         if !loans.is_empty() {

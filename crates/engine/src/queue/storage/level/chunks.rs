@@ -3,6 +3,7 @@
 
 use super::cold::ColdSlots;
 use super::{Level, Slot};
+use crate::block::UNCOUNTED_BYTES_MAX;
 use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
@@ -101,7 +102,8 @@ impl Level {
     }
 
     /// Replaces the stored chunk of the resident slot at `first` with one that holds only its live
-    /// records. If `evicts`, the block is evicted once that is stored; otherwise it shrinks too.
+    /// records. If `evicts`, the block is evicted once that is stored; otherwise it shrinks too,
+    /// unless it has a large message.
     pub(in crate::queue) fn rewrite(
         &mut self,
         first: u64,
@@ -115,9 +117,11 @@ impl Level {
         // The commit record that held the block may be retired.
         slot.logged_at = None;
         let flushed = slot.flush(priority, checkpoint)?;
+        // A copy of a large body would not count in the memory budget.
+        let has_large_body = flushed.bodies.iter().any(|body| body.len() > UNCOUNTED_BYTES_MAX);
         if evicts {
             self.evict(first);
-        } else if let Some(data) = flushed.copy_data() {
+        } else if !has_large_body && let Some(data) = flushed.copy_data() {
             // The shared bodies are copied too, since they may be slices of the old chunk.
             let shrunk = slot.load(priority, &data);
             debug_assert!(shrunk.is_ok(), "a new chunk cannot be decoded");
