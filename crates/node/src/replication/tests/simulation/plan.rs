@@ -160,6 +160,8 @@ pub(super) struct Resources {
     /// The memory limit for queued messages, which each node checks at every heartbeat.
     pub(super) memory_bytes: Option<usize>,
     pub(super) budget: Option<MemoryLimits>,
+    /// The write backlog, if it is so small that checkpoints and paging take several steps.
+    pub(super) write_backlog: Option<usize>,
     /// The bytes that each machine's disk takes before its alarm, if they are limited.
     pub(super) disk_sizes: Vec<u64>,
 }
@@ -481,6 +483,10 @@ impl Resources {
                 disk_sizes.push(if random.random() { small } else { AMPLE_BYTES });
             }
         }
-        Self { limits, detail, memory_bytes, budget, disk_sizes }
+        let write_backlog = draws.one_of("SmallBacklog", 0.2, &[1 << 10, 16 << 10]);
+        if write_backlog.is_some() {
+            limits::fit_small_backlog(&mut limits);
+        }
+        Self { limits, detail, memory_bytes, budget, write_backlog, disk_sizes }
     }
 }

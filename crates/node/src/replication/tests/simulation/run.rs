@@ -246,6 +246,7 @@ impl Run {
 
     fn check_memory(&self, machine: usize) {
         let Some(node) = self.scene.world.running(machine) else { return };
+        Watch::check_bodies_count(machine, node);
         // Without a limit, only a page-out fault causes memory pressure. It throttles publishers
         // and reads until the next memory check, which the server runs ten times per second.
         let awaits_check = node.state().journal().pressure().is_behind();
@@ -283,6 +284,7 @@ impl Run {
         {
             node.set_memory_limits(limits);
         }
+        self.scene.plan.resources.write_backlog.inspect(|bytes| node.set_write_backlog(*bytes));
         if let Some(size) = self.scene.plan.resources.disk_sizes.get(machine) {
             self.scene.world.measure_disk(machine, *size);
         }

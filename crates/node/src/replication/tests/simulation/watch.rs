@@ -10,7 +10,7 @@ use leveret_cluster::liveness::LEASE_MS;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::drops::{DropSite, Dropped};
 use leveret_engine::{BindingSpec, Destination, QueueId, QueueKind, Table, Timestamp};
-use leveret_frontend::memory::MemoryUse;
+use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX};
 
 use super::coverage::Milestone;
 use super::ledger::Target;
@@ -146,6 +146,19 @@ impl Watch {
     /// Checks that no machine has ever exceeded a member's peak (M1).
     pub(super) fn check_budget(&self) {
         assert!(!self.has_exceeded_budget, "M1: a machine has held over three times its budget");
+    }
+
+    /// Checks that the budget counts the large bodies in a machine's queues (M4).
+    pub(super) fn check_bodies_count(machine: usize, node: &Node) {
+        let mut bodies = BTreeMap::new();
+        for cell in node.state().queues().all() {
+            let queue = cell.queue.lock();
+            bodies.extend(queue.log().shared_bodies().map(|body| (body.as_ptr(), body.len())));
+        }
+        let held: usize = bodies.into_values().filter(|len| *len > UNCOUNTED_BYTES_MAX).sum();
+        let uses = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Logs];
+        let counted: usize = uses.map(|purpose| node.memory().used_for(purpose)).iter().sum();
+        assert!(held <= counted, "M4: machine {machine} counts {counted} of {held} body bytes");
     }
 
     /// Returns whether a quorum queue is known to lack a possible leader in some majority.

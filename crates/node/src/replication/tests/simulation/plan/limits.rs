@@ -35,6 +35,13 @@ pub(super) fn fit_small_budget(limits: &mut Limits) {
     limits.commit_window_bytes = limits.commit_window_bytes.min(128 << 10);
 }
 
+/// Admits a small write backlog, and restores the limits that a node scales down with it.
+pub(super) fn fit_small_backlog(limits: &mut Limits) {
+    limits.early_group_bytes = limits.early_group_bytes.min(1 << 10);
+    limits.own_backlog_bytes = Limits::DEFAULT.own_backlog_bytes;
+    limits.snapshot_in_flight_bytes = Limits::DEFAULT.snapshot_in_flight_bytes;
+}
+
 /// Returns limits of which about half are so small that a few messages reach them.
 fn shrunk(random: &mut StdRng) -> Limits {
     let mut limits = Limits::DEFAULT;
