@@ -3,7 +3,7 @@
 
 use leveret_tests::{Broker, Folder, Management, Options, TIMEOUT, free_address, leveret};
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
@@ -124,8 +124,9 @@ fn http_request_that_had_begun_at_disable_cannot_log_in() {
     node.run("plugins disable rabbitmq_management", 0);
     let (login, mut reply) = (b"authorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\r\n", String::new());
     // The socket may be reset.
-    _ = client.write_all(login).and_then(|()| client.read_to_string(&mut reply));
-    assert!(!reply.contains("guest"), "{reply}");
+    let read = client.write_all(login).and_then(|()| client.read_to_string(&mut reply));
+    assert!(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "it stays open");
+    assert!(reply.is_empty() || reply.starts_with("HTTP/1.1 503"), "{reply}");
 }
 
 #[test]

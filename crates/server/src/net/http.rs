@@ -138,7 +138,8 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         let head_meter = head_meter.clone();
         head_meter.suspend();
         // A graceful shutdown waits for the rest of a head that has begun.
-        let response = (!*is_closing.borrow()).then(|| router.call(request));
+        let is_refused = matches!(client, Client::Network(_)) && *is_closing.borrow();
+        let response = (!is_refused).then(|| router.call(request));
         async move {
             let Some(response) = response else {
                 return Ok(
