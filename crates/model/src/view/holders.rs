@@ -148,7 +148,7 @@ pub struct Troubles {
     pub held_letters: Option<DropCause>,
     /// Describes a stream's group that waits for a dead letter which no target takes.
     pub blocked_group: Option<String>,
-    /// Describes a stream's group whose members have yet to settle a requeued message.
+    /// Describes a stream's group whose members have requeued an unsettled message twice or more.
     pub requeuing_group: Option<String>,
     /// The tag of a consumer that gets no messages since its deliveries were released.
     pub released: Option<Arc<str>>,

@@ -205,7 +205,7 @@ impl StreamDelivery {
         // A group that is behind already was reported then.
         let overtaken = offsets.filter(|(_, stored)| (first..end).contains(&stored.next()));
         if let [(group, _), others @ ..] = &overtaken.collect::<Vec<_>>()[..] {
-            self.groups.note_overtaken(group, others.len());
+            self.groups.incidents.note_overtaken(group, others.len());
         }
         let mut ranges = Vec::new();
         push_seq_ranges(LEVEL, first..end, &mut ranges);

@@ -177,8 +177,10 @@ impl StreamDelivery {
                 let earlier = log.tables.expect_stream().references.offset(reference);
                 let answer = self.track(log, reference, Action::StoreOffset(stored), fx)?;
                 self.groups.mark_repeats(reference, read_beyond);
-                if stored.next() > end && earlier.is_none_or(|it| it.next() <= end) {
-                    self.groups.note_ahead(reference, *offset);
+                // Some clients store the offset of the next message instead of the last.
+                let is_ahead = |stored: StoredOffset| stored.next() > end + 1;
+                if is_ahead(stored) && !earlier.is_some_and(is_ahead) {
+                    self.groups.incidents.note_ahead(reference, *offset);
                 }
                 answer
             }

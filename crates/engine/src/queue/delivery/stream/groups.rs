@@ -11,6 +11,7 @@
 //! there is none. Several holders can resume after a failover; they all yield.
 
 mod handovers;
+mod incidents;
 pub(in crate::queue) mod letters;
 mod progress;
 mod sharing;
@@ -21,9 +22,7 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::{Delivery, Effects};
 use crate::queue::features::stream::LEVEL;
 use crate::queue::identity::Identity;
-use crate::queue::membership::{
-    FailureRules, GroupIncident, MemberNotice, Membership, Mode, Standing,
-};
+use crate::queue::membership::{FailureRules, MemberNotice, Membership, Mode, Standing};
 use crate::queue::ranges::{positions, push_seq_ranges};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::ReturnCause;
@@ -32,6 +31,7 @@ use crate::queue::{Settle, Settlement, deaths};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use handovers::Handovers;
+use incidents::Incidents;
 use letters::{GroupLetter, GroupLetterAnswer, GroupLetters, Outcome};
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,10 +43,6 @@ pub(in crate::queue) use progress::{GroupProgress, MessageState};
 /// The multiple of its time for a handover after which only a member's own settlements renew that
 /// time. A client that has forgotten one delivery must not stop a partition for good.
 const KEPT_ALIVE_TIMES_MAX: u64 = 8;
-
-/// The events of a group whose position is before the first message, or beyond the end.
-const OVERTAKEN: &str = "stream.group_overtaken";
-const AHEAD: &str = "stream.group_ahead";
 
 /// The groups that have members.
 #[derive(Debug, Default)]
@@ -64,7 +60,7 @@ pub(in crate::queue) struct ConsumerGroups {
     n_skipped: u64,
     /// The deaths and confirms since the last review, for the metrics.
     deaths: Vec<DeathCount>,
-    incidents: Vec<GroupIncident>,
+    pub(in crate::queue) incidents: Incidents,
     /// Whether members of an earlier leader may be missing, which may hold any turn.
     pub(in crate::queue) awaits_members: bool,
 }
@@ -349,7 +345,7 @@ impl ConsumerGroups {
                 self.letters.add(group, target, run, reason);
             } else {
                 self.n_skipped += n;
-                self.incidents.push(skipped(group, &run));
+                self.incidents.note_skipped(group, &run);
                 progress.note_settled(run);
             }
         }
@@ -461,40 +457,16 @@ impl ConsumerGroups {
         if expected != actual
             && let Some(group) = self.names.get(&id)
         {
-            let (event, cause) = if expected < actual {
-                (OVERTAKEN, format!("{} unread messages were removed", actual - expected))
-            } else {
-                (AHEAD, format!("its position {expected} is beyond the end"))
-            };
-            let detail = format!("group '{group}' continues at offset {actual}, because {cause}");
-            self.incidents.push(GroupIncident { event, detail });
+            self.incidents.note_jump(group, expected, actual);
         }
     }
 
-    /// Reports that unread messages of a group, and of `n_others`, are being removed.
-    pub(in crate::queue) fn note_overtaken(&mut self, group: &str, n_others: usize) {
-        let others = if n_others > 0 { format!(" and of {n_others} more") } else { String::new() };
-        let detail =
-            format!("messages after the stored offset of group '{group}'{others} were removed");
-        self.incidents.push(GroupIncident { event: OVERTAKEN, detail });
-    }
-
-    /// Reports that a group has stored an offset that no message has.
-    pub(in crate::queue) fn note_ahead(&mut self, group: &str, offset: u64) {
-        let detail = format!("group '{group}' has stored offset {offset}, which is beyond the end");
-        self.incidents.push(GroupIncident { event: AHEAD, detail });
-    }
-
-    /// Describes the first group with members that has a requeued message to settle.
+    /// Describes the first group whose members get one message again and again.
     pub(in crate::queue) fn describe_requeue(&self) -> Option<String> {
-        self.by_name.keys().find_map(|group| {
-            let offset = self.progress.get(group)?.first_returned()?;
+        self.by_name.keys().filter(|group| !self.letters.has_any(group)).find_map(|group| {
+            let offset = self.progress.get(group)?.first_in_loop()?;
             Some(format!("group '{group}' waits for the requeued message at offset {offset}"))
         })
-    }
-
-    pub(in crate::queue) fn take_incidents(&mut self) -> Vec<GroupIncident> {
-        std::mem::take(&mut self.incidents)
     }
 
     /// Returns the unsettled deliveries of the members that have any.
@@ -542,7 +514,8 @@ impl ConsumerGroups {
                 self.deaths.push(deaths::of_group(None, true, 1));
                 self.progress.entry(group.clone()).or_default().note_settled(offset..offset + 1);
             }
-            Outcome::Refused(incident) => self.incidents.extend(incident),
+            Outcome::Refused(Some(incident)) => self.incidents.push(incident),
+            Outcome::Refused(None) => {}
         }
         self.changed.insert(group);
     }
@@ -679,17 +652,11 @@ impl ConsumerGroups {
             unreachable!("only a member has a deadline")
         };
         let group = member.membership.group.clone();
-        let detail = format!(
-            "consumer '{}' of group '{group}' has held up a handover for {} s without progress, \
-             and loses its turn",
-            member.tag,
-            member.membership.handover_ms / 1000,
-        );
         for range in member.held_in(0..u64::MAX) {
             let progress = self.progress.entry(group.clone()).or_default();
             progress.note_returned(range, ReturnCause::Consumer);
         }
-        self.incidents.push(GroupIncident { event: "stream.member_late", detail });
+        self.incidents.note_late(&group, &member.tag, member.membership.handover_ms);
         self.change(id, |member, handovers| {
             if !member.acks() {
                 member.is_silent = true;
@@ -714,15 +681,6 @@ impl ConsumerGroups {
         });
         list.collect()
     }
-}
-
-fn skipped(group: &str, run: &Range<u64>) -> GroupIncident {
-    let offsets = match run.end - 1 {
-        last if last == run.start => format!("offset {last}"),
-        last => format!("offsets {} to {last}", run.start),
-    };
-    let detail = format!("group '{group}' skips {offsets} at its delivery limit");
-    GroupIncident { event: "stream.message_skipped", detail }
 }
 
 /// Finds a member, and leaves the other fields of [`ConsumerGroups`] free to change.

@@ -70,7 +70,7 @@ impl StreamDelivery {
 
     #[inline]
     pub(in crate::queue) fn take_group_incidents(&mut self) -> Vec<GroupIncident> {
-        self.groups.take_incidents()
+        self.groups.incidents.take()
     }
 
     #[inline]

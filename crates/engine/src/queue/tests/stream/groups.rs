@@ -470,9 +470,9 @@ fn group_without_members_is_reported_once_when_its_offset_leaves_the_stream() {
         (truncate(3), vec![]),
         (truncate(4), vec!["stream.group_overtaken"]),
         (truncate(5), vec![]),
-        (store(8), vec![]),
-        (store(9), vec!["stream.group_ahead"]),
-        (store(10), vec![]),
+        (store(9), vec![]),
+        (store(10), vec!["stream.group_ahead"]),
+        (store(11), vec![]),
     ] {
         bench.ask(call.clone()).unwrap();
         assert_eq!(bench.incidents(), events, "{call:?}");
@@ -480,14 +480,16 @@ fn group_without_members_is_reported_once_when_its_offset_leaves_the_stream() {
 }
 
 #[test]
-fn group_is_described_from_its_first_requeue_until_that_message_is_settled() {
+fn group_is_described_from_its_second_requeue_until_that_message_is_settled() {
     let mut bench = Bench::with_messages(2);
     bench.join(member(1, ACKS, None)).unwrap();
     assert_eq!(bench.take(1), same(0..2));
     bench.settle(1, 0, 1, Settlement::Ack);
-    assert_eq!(bench.queue.troubles(bench.now).requeuing_group, None);
-    bench.settle(1, 1, 1, Settlement::Requeue);
-    assert_eq!(bench.take(1).len(), 1);
+    for _ in 0..2 {
+        assert_eq!(bench.queue.troubles(bench.now).requeuing_group, None);
+        bench.settle(1, 1, 1, Settlement::Requeue);
+        assert_eq!(bench.take(1).len(), 1);
+    }
     assert!(bench.queue.troubles(bench.now).requeuing_group.unwrap().ends_with("offset 1"));
     bench.settle(1, 1, 1, Settlement::Ack);
     assert_eq!(bench.queue.troubles(bench.now).requeuing_group, None);

@@ -94,9 +94,10 @@ impl GroupProgress {
         self.repeats.last().map_or(0, |run| run.end)
     }
 
-    /// Returns the oldest offset that has come back and is not settled.
-    pub(super) fn first_returned(&self) -> Option<u64> {
-        self.returns.keys().next().copied()
+    /// Returns the oldest unsettled offset that has come back more than once. A restart of its
+    /// consumer returns it only once.
+    pub(super) fn first_in_loop(&self) -> Option<u64> {
+        self.returns.iter().find(|(_, run)| run.counts.all > 1).map(|(offset, _)| *offset)
     }
 
     /// Returns the offsets in `range` that have failed more than `limit` times.
