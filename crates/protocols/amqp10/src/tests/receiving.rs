@@ -192,6 +192,20 @@ fn timed_out_consumer_gets_nothing_from_a_new_leader() {
 }
 
 #[test]
+fn timed_out_settled_link_is_served_once_its_client_reads() {
+    let mut world = World::local(Settings::default());
+    world.open(&Open { max_frame_size: 512, ..Open::default() });
+    world.declare("quorum", &[("x-consumer-timeout", 1000.into())]);
+    world.publish([[b'a'; 600]]);
+    world.attach(&settled(&receiver(1, "/queues/q")));
+    world.put(Flow { incoming_window: 1, ..credit(1, 9) });
+    world.pass(3000);
+    assert_eq!(world.counts(), (1, 0));
+    world.put(window(9));
+    assert_eq!(world.counts(), (0, 0));
+}
+
+#[test]
 fn single_active_consumer_makes_way_after_its_timeout() {
     for kind in ["classic", "quorum"] {
         let arguments = [("x-single-active-consumer", true.into())];

@@ -64,7 +64,10 @@ pub(crate) fn of_consumers(
         && let Some(tag) = &troubles.released
     {
         findings.push(Cause::ConsumerReleased.finding(
-            format!("Consumer '{tag}' gets nothing since an operator released its messages."),
+            format!(
+                "Consumer '{tag}' gets nothing since an operator released its messages, or they \
+                 timed out."
+            ),
             "Restart it. It is also served again once it settles one of those messages.",
         ));
     }
