@@ -173,7 +173,7 @@ impl Queue {
             return true;
         }
         if self.log.replica.is_leader() {
-            self.load_excerpts(id, &[], IfAbsent::Drop, |empty| empty, now, fx);
+            self.restore_chunk(id, &[], IfAbsent::Drop, |empty| empty, now, fx);
         } else {
             self.log.abandon_load(id);
         }
@@ -274,8 +274,7 @@ impl Queue {
 
     /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
     /// changes nothing. The assembled chunk passes through `track`, which must keep its contents.
-    #[doc(hidden)]
-    pub fn load_excerpts(
+    pub fn restore_chunk(
         &mut self,
         id: ChunkId,
         excerpts: &[Excerpt],
