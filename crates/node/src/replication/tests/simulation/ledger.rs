@@ -696,9 +696,11 @@ impl Ledger {
         (0..self.messages.len()).for_each(|number| self.pass_on_repeats(number));
     }
 
-    /// A queue whose declare was in doubt was promised nothing, but takes the ids of the moved
-    /// messages that it has delivered along. The next queue of its name takes a repeat as new.
+    /// A queue whose declare was in doubt was promised nothing, but takes its dead letters along,
+    /// and the ids of the moved messages that it has delivered. The next queue of its name takes a
+    /// repeat as new.
     pub(super) fn uncertain_queue_deleted(&mut self, queue: usize) {
+        self.may_have_gone(queue, |it| it.fates[queue].arrival == Arrival::DeadLettered);
         for fate in self.fates(queue) {
             fate.may_repeat |= fate.is_moved() && fate.delivered_at.is_some();
         }

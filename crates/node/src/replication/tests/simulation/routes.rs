@@ -109,7 +109,7 @@ impl Routes {
         routes.own.is_certain = true;
     }
 
-    /// Records an existing queue whose answered declare has not made it [known](Self::id).
+    /// Records an existing queue whose declare has not made it [known](Self::id).
     pub(super) fn declared_in_doubt(&mut self, queue: usize, id: QueueId) {
         self.queues[queue].uncertain.insert(id);
     }

@@ -242,6 +242,12 @@ impl Scene {
             if self.routes.id(queue).is_some_and(|id| !self.exists(id)) {
                 self.routes.deleted(queue, &mut self.ledger);
             }
+            let committed =
+                self.world.committed_topology().queue("/", &self.plan.queues[queue].name);
+            if let Some(meta) = committed.filter(|meta| self.routes.id(queue) != Some(meta.id)) {
+                // Its declare may never be answered.
+                self.routes.declared_in_doubt(queue, meta.id);
+            }
             for id in self.routes.uncertain_ids(queue) {
                 if !self.exists(id) {
                     self.routes.uncertain_deleted(queue, id, &mut self.ledger);

@@ -119,6 +119,20 @@ fn missing_target_excuses_only_a_counted_drop_at_most_once() {
 }
 
 #[test]
+fn uncertain_target_takes_its_dead_letters_uncounted_only_during_a_fault() {
+    for is_disturbed in [false, true] {
+        let mut ledger = ledger_with(&[Feature::Chained]);
+        let number = store(&mut ledger);
+        consume(&mut ledger, number, Settled::Reject);
+        if is_disturbed {
+            ledger.disturbed_until = ledger.now;
+        }
+        ledger.uncertain_queue_deleted(TARGET);
+        assert_eq!(ledger.check_nothing_is_lost(&[]).is_ok(), is_disturbed);
+    }
+}
+
+#[test]
 fn deleted_queue_counts_each_of_its_messages_once() {
     let mut ledger = ledger_with(&[]);
     store(&mut ledger);
