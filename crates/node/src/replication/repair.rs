@@ -27,6 +27,7 @@ use leveret_cluster::wire::repair::{AttemptId, RepairMessage, RepairRequest};
 use leveret_engine::queue::storage::excerpt::Excerpt;
 use leveret_engine::queue::{IfAbsent, LiveChunk, Restored};
 use leveret_engine::{SeqRange, Timestamp};
+use leveret_frontend::memory::MemoryUse;
 use leveret_store::{ChunkKey, MessageStore, ReadError, ReadFault};
 use parking_lot::Mutex;
 
@@ -204,17 +205,31 @@ impl ChunkRepair {
         if is_transient {
             return self.table.lock().retry_later(key, now);
         }
+        let bytes = found.chunk.bytes as usize;
+        if !self.has_room_for(bytes, found.is_awaited || !damage.lacking.is_empty()) {
+            return self.table.lock().wait_for_memory(key, now);
+        }
         let donors = self.reachable_donors(cell);
         let attempt = Attempt::new(key, &donors, now);
         if donors.is_empty() {
             return self.conclude(&attempt, now);
         }
-        let number = self.table.lock().add_attempt(attempt, now);
+        let charge = self.state.memory().charge(MemoryUse::Messages, bytes);
+        let number = self.table.lock().add_attempt(attempt, charge, now);
         if let Some(request) = self.request(cell, number, found.chunk.positions) {
             for donor in donors {
                 self.state.peers().send_frame(donor, RepairMessage::Request(request));
             }
         }
+    }
+
+    /// Returns whether to fetch a chunk, whose messages then stay in memory until they are written
+    /// and paged out again. One that does not fit goes alone. While messages exceed the limit, only
+    /// a chunk that `is_needed` does.
+    fn has_room_for(&self, bytes: usize, is_needed: bool) -> bool {
+        let memory = self.state.memory();
+        let (used, limit) = (memory.used_for(MemoryUse::Messages), memory.limits().total);
+        used + bytes <= limit || (is_needed || used <= limit) && !self.table.lock().has_attempts()
     }
 
     fn reachable_donors(&self, cell: &QueueCell) -> Vec<NodeId> {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_engine::Timestamp;
+use leveret_frontend::memory::Charge;
 use leveret_store::{ChunkKey, ReadFault};
 
 use super::attempt::{Attempt, EXHAUSTIVE_RESPONSE_MS_MAX};
@@ -25,6 +26,9 @@ const TIMEOUT_DOUBLINGS_MAX: u32 = 5;
 /// nothing waits for and that has been damaged for that long.
 const RETRY_MS: u64 = 1_000;
 const SLOW_RETRY_MS: u64 = 8_000;
+
+/// The pause between two timer steps after a chunk has found no memory, in milliseconds.
+const MEMORY_WAIT_MS: u64 = 100;
 
 /// For how long the reads of a chunk must fail before it counts as lost, in milliseconds.
 const READ_PATIENCE_MS: u64 = 5_000;
@@ -95,11 +99,15 @@ pub(super) struct DamageTable {
     /// The attempts that wait for peers, by number.
     attempts: BTreeMap<u64, OpenAttempt>,
     last_number: u64,
+    /// The earliest time of the next timer step, so that chunks do not spin while they lack memory.
+    paused_until: Timestamp,
 }
 
 struct OpenAttempt {
     attempt: Attempt,
     expires_at: Timestamp,
+    /// Counts the excerpts that it brings.
+    _charge: Charge,
 }
 
 impl DamageTable {
@@ -217,12 +225,23 @@ impl DamageTable {
         self.schedule_at(key, now.plus(if is_slow { SLOW_RETRY_MS } else { RETRY_MS }));
     }
 
+    /// Ends a visit that lacks the memory for an attempt.
+    pub(super) fn wait_for_memory(&mut self, key: ChunkKey, now: Timestamp) {
+        self.paused_until = now.plus(MEMORY_WAIT_MS);
+        self.schedule_at(key, self.paused_until);
+    }
+
+    pub(super) fn has_attempts(&self) -> bool {
+        !self.attempts.is_empty()
+    }
+
     /// Adds an attempt, and returns its number.
-    pub(super) fn add_attempt(&mut self, attempt: Attempt, now: Timestamp) -> u64 {
+    pub(super) fn add_attempt(&mut self, attempt: Attempt, charge: Charge, now: Timestamp) -> u64 {
         let n_timeouts = self.damaged.get(&attempt.key).map_or(0, |damage| damage.n_timeouts);
         let expires_at = now.plus(ATTEMPT_TIMEOUT_MS << n_timeouts.min(TIMEOUT_DOUBLINGS_MAX));
         self.last_number += 1;
-        self.attempts.insert(self.last_number, OpenAttempt { attempt, expires_at });
+        self.attempts
+            .insert(self.last_number, OpenAttempt { attempt, expires_at, _charge: charge });
         self.last_number
     }
 
@@ -247,7 +266,8 @@ impl DamageTable {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        self.attempts.values().map(|open| open.expires_at).chain(self.next_visit()).min()
+        let visit = self.next_visit().map(|due| due.max(self.paused_until));
+        self.attempts.values().map(|open| open.expires_at).chain(visit).min()
     }
 
     #[cfg(test)]

@@ -271,6 +271,14 @@ fn stomp_frames_behind_a_large_one_survive_an_alarm() {
 }
 
 #[test]
+fn repair_of_many_large_chunks_stays_within_the_budget() {
+    let case = "1799163651936:Bodies,Burst,CorruptFollower,DirectExchange,DropsHead,\
+                ExclusiveQueue,FanoutExchange,LargeMessages,MirroredDeadLetters,MoreNodes,Paging,\
+                QuorumQueue,ServiceBus,SmallBudget,SmallWindow,StreamQueue,Unbind:4,9,12";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn worker_is_served_by_a_node_that_is_fenced_after_the_healing() {
     let case = "1798941000749:Alarm,Amqp10,Bodies,Burst,ChangePolicy,CorruptFollower,\
                 DeduplicationExchange,Delete,ExclusiveQueue,Leave,MessageTtls,OneWayPartition,\
