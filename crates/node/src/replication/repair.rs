@@ -51,7 +51,7 @@ pub(crate) struct ChunkRepair {
     proposer: Arc<MetadataProposer>,
     executor: Arc<QueueExecutor>,
     donor: Donor,
-    /// No other lock is taken under this one.
+    /// Only the memory budget's lock is taken under this one.
     table: Mutex<DamageTable>,
     timer: Armed,
 }
@@ -199,15 +199,16 @@ impl ChunkRepair {
             self.executor.store_tasks().request_replacement(cell);
             return self.table.lock().retry_later(key, now);
         }
+        let bytes = found.chunk.bytes as usize;
+        let is_needed = found.is_awaited || !damage.lacking.is_empty();
+        if !is_transient && !self.has_room_for(bytes, is_needed) {
+            return self.table.lock().wait_for_memory(key, now);
+        }
         if self.table.lock().begin_read(key) {
             self.state.journal().loads().request(cell, &mut vec![found.chunk.id]);
         }
         if is_transient {
             return self.table.lock().retry_later(key, now);
-        }
-        let bytes = found.chunk.bytes as usize;
-        if !self.has_room_for(bytes, found.is_awaited || !damage.lacking.is_empty()) {
-            return self.table.lock().wait_for_memory(key, now);
         }
         let donors = self.reachable_donors(cell);
         let attempt = Attempt::new(key, &donors, now);
@@ -224,12 +225,16 @@ impl ChunkRepair {
     }
 
     /// Returns whether to fetch a chunk, whose messages then stay in memory until they are written
-    /// and paged out again. One that does not fit goes alone. While messages exceed the limit, only
-    /// a chunk that `is_needed` does.
+    /// and paged out again. Without room, one goes at a time.
     fn has_room_for(&self, bytes: usize, is_needed: bool) -> bool {
         let memory = self.state.memory();
         let (used, limit) = (memory.used_for(MemoryUse::Messages), memory.limits().total);
-        used + bytes <= limit || (is_needed || used <= limit) && !self.table.lock().has_attempts()
+        let fits = used + bytes <= limit;
+        let table = self.table.lock();
+        if is_needed {
+            return fits || !table.has_needed_attempts();
+        }
+        if table.has_attempts() { fits && !memory.has_waiters() } else { used <= limit }
     }
 
     fn reachable_donors(&self, cell: &QueueCell) -> Vec<NodeId> {

@@ -106,7 +106,7 @@ pub(super) struct DamageTable {
 struct OpenAttempt {
     attempt: Attempt,
     expires_at: Timestamp,
-    /// Counts the excerpts that it brings.
+    /// Counts one copy of the chunk's bodies, because a complete one ends the attempt.
     _charge: Charge,
 }
 
@@ -233,6 +233,11 @@ impl DamageTable {
 
     pub(super) fn has_attempts(&self) -> bool {
         !self.attempts.is_empty()
+    }
+
+    pub(super) fn has_needed_attempts(&self) -> bool {
+        let is_needed = |key| self.damaged.get(key).is_some_and(Damage::is_needed);
+        self.attempts.values().any(|open| is_needed(&open.attempt.key))
     }
 
     /// Adds an attempt, and returns its number.

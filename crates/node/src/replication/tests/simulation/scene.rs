@@ -244,7 +244,9 @@ impl Scene {
             }
             let committed =
                 self.world.committed_topology().queue("/", &self.plan.queues[queue].name);
-            if let Some(meta) = committed.filter(|meta| self.routes.id(queue) != Some(meta.id)) {
+            if let Some(meta) = committed.filter(|meta| self.routes.id(queue) != Some(meta.id))
+                && self.exists(meta.id)
+            {
                 // Its declare may never be answered.
                 self.routes.declared_in_doubt(queue, meta.id);
             }
