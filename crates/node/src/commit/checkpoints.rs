@@ -213,7 +213,8 @@ impl Checkpointer {
         };
         let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
         let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
-        let mut short_excess = short.sum::<usize>().saturating_sub(self.memory.limit() / 2);
+        let spared = if self.memory.are_chunks_awaited() { 0 } else { self.memory.limit() / 2 };
+        let mut short_excess = short.sum::<usize>().saturating_sub(spared);
         cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
         for (memory, cell) in cells {
             let is_short = memory < SHORT_BELOW;

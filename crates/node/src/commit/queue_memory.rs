@@ -141,10 +141,19 @@ impl QueueMemory {
             credit.grant();
         }
         credit.wake();
-        if used > target {
+        let chunks = if self.are_chunks_awaited() { budget.used_for(MemoryUse::Reads) } else { 0 };
+        let held = used.max(chunks);
+        if held > target {
             // Free a little extra, so that the next message does not trigger paging again.
-            journal.request_paging(used - target + target / 8);
+            journal.request_paging(held - target + target / 8);
         }
+    }
+
+    /// Returns whether a reservation waits while the chunks that were read hold much of the budget.
+    /// Any queue may be the cause: one small body keeps its whole chunk, even as a dead letter.
+    pub(super) fn are_chunks_awaited(&self) -> bool {
+        let budget = self.state.memory();
+        budget.has_waiters() && budget.exceeds_share(MemoryUse::Reads, READ_SHARE)
     }
 
     /// Returns the room for small chunks beside `queued` bytes and the budget's other uses.

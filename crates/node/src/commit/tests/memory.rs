@@ -2,11 +2,13 @@
 
 use std::task::Waker;
 
+use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::{EntryTimes, LogCommand, StateMachine};
 use leveret_engine::settings::QueueSettings;
-use leveret_engine::{PublishBatch, Table};
+use leveret_engine::{Body, NewRecord, PublishBatch, Settlement, Table};
+use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
 use leveret_store::MessageStore;
 
 use super::{Bench, NOW, declaration, drained, record};
@@ -112,6 +114,33 @@ fn replayed_body_counts_once_until_it_is_paged_out() {
     after.node.limit_memory(0);
     after.commit();
     assert_eq!(after.node.memory().used(), 0);
+}
+
+#[test]
+fn dead_letter_that_keeps_its_chunk_in_memory_is_paged_out_for_a_waiter() {
+    let bench = Bench::new();
+    let mut batch = PublishBatch::default();
+    for body in [40_000, 300_000].map(|len| Bytes::from(vec![0; len])) {
+        batch.block.push(&NewRecord { body: Body::Shared(&body), ..record(b"", true) });
+    }
+    bench.publish_batch(batch);
+    bench.node.limit_memory(0);
+    bench.commit();
+    assert_eq!(bench.get(Settlement::Reject), None);
+    let load = bench.node.next_load(Waker::noop()).unwrap();
+    bench.node.chunk_loader().finish_load(&load, bench.store.read_chunk(&load.key), NOW);
+    drop(load);
+    assert!(bench.get(Settlement::Reject).is_some() && bench.get(Settlement::Ack).is_some());
+    bench.commit();
+    let memory = bench.node.memory();
+    assert!(memory.used() > 340_000, "{memory:?}");
+
+    memory.set_limits(MemoryLimits::new(300_000, 300_000));
+    let mut read = memory.reservation(MemoryUse::Reads, None);
+    assert_eq!(read.grow_to(200_000, Waker::noop()), Admission::Waiting);
+    bench.node.limit_memory(100_000);
+    bench.commit();
+    assert_eq!(read.grow_to(200_000, Waker::noop()), Admission::Granted);
 }
 
 #[test]
