@@ -20,6 +20,9 @@ const READ_BYTES: usize = 256 * 1024;
 /// The fewest reads that a huge message takes on a server, where it has over 2 MiB.
 const READS_PER_HUGE_MESSAGE: usize = 8;
 
+/// The unread output from which a server uses a file while its budget is exhausted, in bytes.
+const SPOOLED_BYTES_MIN: usize = 128 * 1024;
+
 /// A connection of any protocol.
 pub(crate) struct Socket {
     task: Box<dyn AnyTask>,
@@ -48,6 +51,8 @@ struct Task<P> {
     needs_more: bool,
     /// The output that a server would have moved to a file.
     spooled: Vec<u8>,
+    /// Whether the last run has left at least [`SPOOLED_BYTES_MIN`] of unread output in memory.
+    has_much_unread: bool,
     is_woken: Arc<Flag>,
 }
 
@@ -99,6 +104,7 @@ impl Socket {
             pending: Vec::new(),
             needs_more: false,
             spooled: Vec::new(),
+            has_much_unread: false,
             is_woken: Arc::new(Flag(AtomicBool::new(true))),
         };
         Self { task: Box::new(task), buffers: Buffers::default() }
@@ -198,9 +204,11 @@ impl<P: Protocol> Task<P> {
         self.needs_more = n_used == 0 && self.session.wants_read(now);
     }
 
-    /// Moves unread output out of a crowded node.
+    /// Moves unread output out of a node that is crowded or short of memory.
     fn spool(&mut self, now: Timestamp) {
-        let mut has_more = self.session.is_node_crowded();
+        let is_much = self.session.output().len_in_memory() >= SPOOLED_BYTES_MIN;
+        let mut has_more = self.session.is_node_crowded() || is_much && self.memory.is_exhausted();
+        self.has_much_unread = is_much && !has_more;
         while has_more {
             let output = self.session.output();
             while output.len_in_memory() > 0 {
@@ -239,10 +247,12 @@ impl<P: Protocol> AnyTask for Task<P> {
             || self.session.has_work()
             || self.session.next_deadline().is_some_and(|at| at <= now)
             || self.can_receive(buffers, now)
+            || self.has_much_unread && self.memory.is_exhausted()
     }
 
     fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool {
         self.is_woken.0.store(false, Ordering::Relaxed);
+        self.has_much_unread = false;
         if buffers.is_ended {
             self.session.note_client_left(now);
         }

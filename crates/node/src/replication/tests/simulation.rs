@@ -279,6 +279,13 @@ fn repair_of_many_large_chunks_stays_within_the_budget() {
 }
 
 #[test]
+fn unread_output_leaves_an_exhausted_budget_to_a_bystander() {
+    let case = "1799165802377:Bodies,SmallBudget,StalledReaders,TimesOut,Witness,Workers:7,9,22,\
+                24,31,34,74,93";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn worker_is_served_by_a_node_that_is_fenced_after_the_healing() {
     let case = "1798941000749:Alarm,Amqp10,Bodies,Burst,ChangePolicy,CorruptFollower,\
                 DeduplicationExchange,Delete,ExclusiveQueue,Leave,MessageTtls,OneWayPartition,\
