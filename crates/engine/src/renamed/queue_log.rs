@@ -1,24 +1,39 @@
-//! The released methods of [`Queue`] that the product calls on the queue's log.
+//! The released methods of [`Queue`] that concern its log, and that the product no longer calls.
 
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::drops::DropCause;
 use crate::ids::{QueueId, Seq, SeqRange};
-use crate::queue::Queue;
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::parked::LetterTarget;
 use crate::queue::stats::{Discarded, QueueResidence};
+use crate::queue::storage::excerpt::Excerpt;
 use crate::queue::storage::ops::encode::LoggedChunk;
 use crate::queue::storage::ops::{OpIndex, ReturnCounts};
 use crate::queue::storage::slice::Slice;
 use crate::queue::storage::sparse::DiskSurvey;
 use crate::queue::storage::stored::{Checkpoint, ChunkId};
+use crate::queue::{IfAbsent, Queue, Restored};
 use crate::record::Record;
 use crate::time::Timestamp;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 impl Queue {
+    /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
+    /// changes nothing.
+    #[doc(hidden)]
+    pub fn restore_chunk(
+        &mut self,
+        id: ChunkId,
+        excerpts: &[Excerpt],
+        if_absent: IfAbsent,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Option<Restored> {
+        self.load_excerpts(id, excerpts, if_absent, |chunk| chunk, now, fx)
+    }
+
     /// Returns the index of the last emitted op, or `None` without a log.
     #[must_use]
     pub fn last_op(&self) -> Option<OpIndex> {

@@ -351,7 +351,7 @@ impl ChunkRepair {
             let is_current = cell.journal.slot() == Some(key.slot) && !cell.journal.is_deleted();
             let track = |chunk| self.state.memory().track(chunk);
             is_current
-                .then(|| queue.restore_chunk(chunk_id(key), excerpts, if_absent, track, now, fx))?
+                .then(|| queue.load_excerpts(chunk_id(key), excerpts, if_absent, track, now, fx))?
         });
         if restored.is_some() {
             self.executor.retry_gets(cell, &mut turn);

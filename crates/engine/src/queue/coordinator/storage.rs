@@ -173,7 +173,7 @@ impl Queue {
             return true;
         }
         if self.log.replica.is_leader() {
-            self.restore_chunk(id, &[], IfAbsent::Drop, |empty| empty, now, fx);
+            self.load_excerpts(id, &[], IfAbsent::Drop, |empty| empty, now, fx);
         } else {
             self.log.abandon_load(id);
         }
@@ -274,7 +274,8 @@ impl Queue {
 
     /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
     /// changes nothing. The assembled chunk passes through `track`, which must keep its contents.
-    pub fn restore_chunk(
+    #[doc(hidden)]
+    pub fn load_excerpts(
         &mut self,
         id: ChunkId,
         excerpts: &[Excerpt],
