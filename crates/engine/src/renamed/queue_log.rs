@@ -19,10 +19,10 @@ use crate::time::Timestamp;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+#[doc(hidden)]
 impl Queue {
     /// Loads the messages of a damaged, paged-out chunk from `excerpts`. Returns `None` if that
     /// changes nothing.
-    #[doc(hidden)]
     pub fn restore_chunk(
         &mut self,
         id: ChunkId,
@@ -33,7 +33,9 @@ impl Queue {
     ) -> Option<Restored> {
         self.load_excerpts(id, excerpts, if_absent, |chunk| chunk, now, fx)
     }
+}
 
+impl Queue {
     /// Returns the index of the last emitted op, or `None` without a log.
     #[must_use]
     pub fn last_op(&self) -> Option<OpIndex> {
