@@ -76,6 +76,12 @@ impl Checkpointer {
         self.window.lock().records.iter().map(|record| record.bytes).collect()
     }
 
+    /// Returns the size of the window's step, in bytes.
+    #[cfg(test)]
+    pub(crate) fn window_step(&self) -> u64 {
+        self.window.lock().step()
+    }
+
     /// Looks for disk space that settled messages hold.
     pub(crate) fn survey_disk(&self) {
         self.reclaimer.survey(&self.window);

@@ -29,7 +29,7 @@ use leveret_store::Gcn;
 use parking_lot::Mutex;
 
 use super::pending::PendingCheckpoints;
-use super::window::{STEP, Window};
+use super::window::Window;
 use crate::state::{Generation, IdMap, NodeState, QueueCell, ReplicaWrite, Scope};
 
 /// The largest log that is relocated below feature level 2, in bytes. It must fit one record, which
@@ -73,9 +73,10 @@ impl LogRelocator {
 
     /// Adds the logs that pin the window to the open group, if that frees at least twice their
     /// size. The window thus stays within about its limit plus twice those logs, and relocation at
-    /// most doubles the bytes written.
+    /// most doubles the bytes written. It looks once per step of growth, so a record that takes the
+    /// window far beyond its limit can stay for that long.
     pub(super) fn relocate_pinned(&self, window: &mut Window) {
-        let step = window.limit / STEP;
+        let step = window.step();
         if window.bytes <= window.limit.max(window.searched_at) + step
             || Regression::StalledQueuePinsWindow.is_planted()
         {

@@ -17,7 +17,7 @@ use crate::state::{Generation, IdMap, QueueCell, Scope};
 ///
 /// A full window retires about one step per group, since rewriting more would delay confirms.
 /// Otherwise early retirement is checked after each step of growth, and rewrites at most two steps.
-pub(super) const STEP: u64 = 16;
+const STEP: u64 = 16;
 
 /// The store pads each record to a multiple of this many bytes.
 const PAGE_BYTES: u64 = 4096;

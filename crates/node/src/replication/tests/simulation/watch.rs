@@ -334,7 +334,14 @@ impl Watch {
         // A new process recovers the records that waited in the last one.
         let inherited = self.n_waiting_at_crash.get(&machine).copied().unwrap_or(0);
         let n_waiting = n_groups_waiting(machine, node, scene).max(inherited);
-        let bytes: u64 = sizes.iter().rev().skip(RECENT_RECORDS + 2 * n_waiting).sum();
+        // The node looks for logs to relocate after each step of growth, in any number of records.
+        let step = node.commit().checkpoints().window_step();
+        let mut growth = 0;
+        let searched = sizes.iter().rev().skip_while(|bytes| {
+            growth += **bytes;
+            growth <= step
+        });
+        let bytes: u64 = searched.skip(RECENT_RECORDS + 2 * n_waiting).sum();
         let log_bytes = self.log_bytes_max.get(&machine).copied().unwrap_or(0);
         if sizes.iter().sum::<u64>() <= Limits::get().commit_window_bytes {
             self.log_bytes_max.remove(&machine);
