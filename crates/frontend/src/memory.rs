@@ -33,6 +33,10 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
+/// The unread output of a connection from which a file is worth its cost, in bytes.
+#[doc(hidden)]
+pub const SPOOLED_BYTES_MIN: usize = 128 * 1024;
+
 /// The least value of [`MemoryLimits::copies_max`].
 const COPIES_BYTES_MIN: usize = 8 << 20;
 

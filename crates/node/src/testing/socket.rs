@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, SPOOLED_BYTES_MIN};
 use leveret_frontend::{ConnectionState, Peer};
 
 use crate::client::{ClientSession, OutputState};
@@ -19,9 +19,6 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// The fewest reads that a huge message takes on a server, where it has over 2 MiB.
 const READS_PER_HUGE_MESSAGE: usize = 8;
-
-/// The unread output from which a server uses a file while its budget is exhausted, in bytes.
-const SPOOLED_BYTES_MIN: usize = 128 * 1024;
 
 /// A connection of any protocol.
 pub(crate) struct Socket {

@@ -12,14 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::Timestamp;
 use leveret_frontend::Output;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, SPOOLED_BYTES_MIN};
 use leveret_links::ScratchFile;
 
 use crate::monitor::resources;
 use crate::scratch;
-
-/// The output in memory from which a file is worth its cost, in bytes.
-const SPOOLED_BYTES_MIN: usize = 128 * 1024;
 
 /// How long output may stay unread in an exhausted budget, in milliseconds.
 const UNREAD_MS_MAX: u64 = 200;
