@@ -170,7 +170,7 @@ impl ChunkRepair {
         expired.iter().for_each(|attempt| self.conclude(attempt, now));
         for _ in 0..STEP_CHUNKS_MAX {
             let Some((key, damage)) = self.table.lock().take_due(now) else { break };
-            self.begin(key, &damage, now);
+            self.begin(key, damage, now);
         }
         self.arm_timer();
     }
@@ -181,7 +181,7 @@ impl ChunkRepair {
         self.table.lock().n_damaged_and_attempts()
     }
 
-    fn begin(&self, key: ChunkKey, damage: &Damage, now: Timestamp) {
+    fn begin(&self, key: ChunkKey, mut damage: Damage, now: Timestamp) {
         let cell = &damage.cell;
         let is_transient = damage.fault == ReadFault::Transient;
         let Some(found) = inspect(cell, key, damage.fault) else {
@@ -194,14 +194,14 @@ impl ChunkRepair {
         if is_transient && found.chunk.is_resident {
             return self.table.lock().remove(key);
         }
+        damage.is_awaited = found.is_awaited;
         self.table.lock().note_awaited(key, found.is_awaited);
         if found.chunk.is_resident {
             self.executor.store_tasks().request_replacement(cell);
             return self.table.lock().retry_later(key, now);
         }
         let bytes = found.chunk.bytes as usize;
-        let is_needed = found.is_awaited || !damage.lacking.is_empty();
-        if !is_transient && !self.has_room_for(bytes, is_needed) {
+        if !is_transient && !self.has_room_for(bytes, damage.is_needed()) {
             return self.table.lock().wait_for_memory(key, now);
         }
         if self.table.lock().begin_read(key) {
@@ -228,7 +228,8 @@ impl ChunkRepair {
     /// and paged out again. Without room, one goes at a time.
     fn has_room_for(&self, bytes: usize, is_needed: bool) -> bool {
         let memory = self.state.memory();
-        let (used, limit) = (memory.used_for(MemoryUse::Messages), memory.limits().total);
+        let used = memory.used_for(MemoryUse::Messages);
+        let limit = memory.limits().total;
         let fits = used + bytes <= limit;
         let table = self.table.lock();
         if is_needed {

@@ -57,7 +57,7 @@ pub(super) struct Damage {
     blocked: Option<(Epoch, Timestamp)>,
     n_timeouts: u32,
     /// Whether the queue leads, and waits for the chunk.
-    is_awaited: bool,
+    pub(super) is_awaited: bool,
     /// Whether a retry is with the store's readers.
     is_reading: bool,
     has_warned: bool,

@@ -142,14 +142,20 @@ fn invalid_outcome_requeues_the_message() {
     }
 }
 
-#[test]
-fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
+/// Returns a world in which a receiver with this credit has let the message "a" time out.
+fn with_timed_out_receiver(link_credit: u32) -> World {
     let mut world = with_queue("quorum", &[]);
     let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
     world.publish(["a"]);
     world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
-    world.put(credit(1, 1));
+    world.put(credit(1, link_credit));
     world.pass(2000);
+    world
+}
+
+#[test]
+fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
+    let mut world = with_timed_out_receiver(1);
     assert_eq!(world.lines(), ["a", "0..=0 released?"]);
     assert!(world.connection.sessions()[0].outgoing[0].is_timed_out);
     world.put(outcome(0, DeliveryState::Accepted));
@@ -159,12 +165,7 @@ fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
 
 #[test]
 fn timed_out_consumer_gets_nothing_until_it_settles() {
-    let mut world = with_queue("quorum", &[]);
-    let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
-    world.publish(["a"]);
-    world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
-    world.put(credit(1, 9));
-    world.pass(2000);
+    let mut world = with_timed_out_receiver(9);
     world.pass(5000);
     assert_eq!(world.lines(), ["a", "0..=0 released?"]);
     world.put(outcome(0, DeliveryState::Accepted));
@@ -173,12 +174,7 @@ fn timed_out_consumer_gets_nothing_until_it_settles() {
 
 #[test]
 fn timed_out_consumer_gets_nothing_from_a_new_leader() {
-    let mut world = with_queue("quorum", &[]);
-    let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
-    world.publish(["a"]);
-    world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
-    world.put(credit(1, 9));
-    world.pass(2000);
+    let mut world = with_timed_out_receiver(9);
     assert_eq!(world.lines(), ["a", "0..=0 released?"]);
     // A new leader resumes the node's first consumer without its suspension.
     let queue = world.node.topology().queue("/", "q").unwrap().id;

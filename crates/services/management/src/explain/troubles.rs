@@ -76,7 +76,10 @@ pub(crate) fn of_consumers(
 
 /// Returns a finding if a requeued message holds back a stream's group, and is in no loop yet.
 pub(super) fn requeuing_group(troubles: &Troubles) -> Option<Finding> {
-    let wait = troubles.requeuing_group.as_ref().filter(|_| troubles.requeue_loop.is_none())?;
+    if troubles.requeue_loop.is_some() {
+        return None;
+    }
+    let wait = troubles.requeuing_group.as_ref()?;
     Some(Cause::RequeueLoop.finding(format!("The {wait}."), GROUP_REQUEUE_ADVICE))
 }
 
