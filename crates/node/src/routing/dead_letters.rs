@@ -283,7 +283,11 @@ impl DeadLetterRouter {
         let is_resent = !lacking.is_empty();
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let wanted = |to: &QueueMeta| if is_resent { lacking.contains(&to.id) } else { wanted(to) };
-        let targets = self.router.targets(vhost, message, wanted, screening, turn.now);
+        let mut targets = self.router.targets(vhost, message, wanted, screening, turn.now);
+        if is_resent && targets.if_none == DropCause::DeadLetterCycle {
+            // The route leads to other queues than those that lack the letter, which have left it.
+            targets.if_none = DropCause::DeadLetterUnroutable;
+        }
         if targets.cells.is_empty() || (!is_resent && targets.screening.ticket.is_some()) {
             return self.send_to_all(targets, message, letter, turn);
         }

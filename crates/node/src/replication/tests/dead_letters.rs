@@ -1,5 +1,6 @@
 //! Tests that dead-lettering a paged-out backlog to a slow, replicated queue takes bounded memory.
 
+use leveret_engine::drops::DropCause;
 use leveret_engine::limits::{
     DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_BYTES_MIN, LETTERS_READ_BYTES_MAX,
 };
@@ -172,9 +173,10 @@ fn crash_frees_a_deleted_queue_that_has_dead_letters_left() {
     assert_eq!(world.n_slots(0), 1);
 }
 
-#[test]
-fn deleted_queue_sends_a_slow_target_the_letters_that_a_fast_one_has() {
-    const N_LETTERS: u32 = 1_500;
+const N_DELAYED_LETTERS: u32 = 1_500;
+
+/// Returns a world in which the queue `fast` has all letters of `main`, and `slow` lacks some.
+fn with_fast_and_slow_target() -> (World, [QueueId; 2]) {
     let mut world = World::new(3, 131);
     let targets = [(0, "fast"), (1, "slow")].map(|(on, name)| {
         let target = world.declare(on, name);
@@ -188,13 +190,37 @@ fn deleted_queue_sends_a_slow_target_the_letters_that_a_fast_one_has() {
     let source = world.declare_as(0, "main", table(&arguments));
     world.slow_disk(1, 8_000);
     let mut publisher = Publisher::connect(&world, 0, source);
-    publisher.publish(&mut world, 0..N_LETTERS);
+    publisher.publish(&mut world, 0..N_DELAYED_LETTERS);
     let fast = world.node(0).unwrap().state().queues().get(targets[0]).unwrap();
-    world.run_until("all letters", |_| fast.queue.lock().n_messages() == u64::from(N_LETTERS));
-    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
-    world.commit_topology(0, delete);
+    world.run_until("all letters", |_| {
+        fast.queue.lock().n_messages() == u64::from(N_DELAYED_LETTERS)
+    });
+    (world, targets)
+}
+
+fn deletion(name: &str) -> Command {
+    Command::DeleteQueue { vhost: "/".into(), name: name.into(), id: None }
+}
+
+#[test]
+fn deleted_queue_sends_a_slow_target_the_letters_that_a_fast_one_has() {
+    let (mut world, targets) = with_fast_and_slow_target();
+    world.commit_topology(0, deletion("main"));
     world.run_for(20_000);
     for target in targets {
-        assert_eq!(drain(&mut world, target), Vec::from_iter(0..N_LETTERS));
+        assert_eq!(drain(&mut world, target), Vec::from_iter(0..N_DELAYED_LETTERS));
     }
+}
+
+#[test]
+fn last_letters_whose_slow_target_is_unbound_count_as_unroutable() {
+    let (mut world, _) = with_fast_and_slow_target();
+    let Command::Bind(binding) = bind("amq.fanout", "slow") else { unreachable!() };
+    world.commit_topology(0, Command::Unbind(binding));
+    world.commit_topology(0, deletion("main"));
+    world.run_for(20_000);
+    let history = world.node(0).unwrap().stats().drops().history.lock();
+    let mut causes = Vec::from_iter(history.iter().map(|(dropped, _)| dropped.cause));
+    causes.dedup();
+    assert_eq!(causes, [DropCause::DeadLetterUnroutable]);
 }
