@@ -904,10 +904,24 @@ impl Ledger {
         }
     }
 
+    /// A change to a quorum queue makes its messages persistent, but not its earlier dead letters.
+    pub(super) fn note_quorum(&mut self, queue: usize) {
+        for number in 0..self.messages.len() {
+            let is_kept = !self.causes().may_leave((queue, number));
+            self.messages[number].fates[queue].is_converted |= is_kept;
+        }
+    }
+
+    pub(super) fn note_classic(&mut self, queue: usize) {
+        self.fates(queue).for_each(|fate| fate.is_converted = false);
+    }
+
     /// A crash loses the transient messages that reached a queue while it had one replica, which
     /// was last the case at `single_until`. Unconfirmed ones are then resent.
     pub(super) fn memory_lost(&mut self, queue: usize, single_until: u64) {
-        let is_lost = |it: &Message| !it.sent.is_persistent && it.sent_at <= single_until;
+        let is_lost = |it: &Message| {
+            !it.sent.is_persistent && it.sent_at <= single_until && !it.fates[queue].is_converted
+        };
         self.may_have_gone(queue, is_lost);
         for message in self.messages.iter_mut().filter(|message| is_lost(message)) {
             let fate = &mut message.fates[queue];

@@ -45,8 +45,8 @@ pub(super) struct Watch {
     /// The number of Raft entries at the last look.
     n_entries: usize,
     committed: BTreeMap<QueueId, Committed>,
-    /// For each queue of the plan, the last time when its leader was the only replica, unless it
-    /// has become a quorum queue since.
+    /// For each queue of the plan, the last time when its leader was the only replica of a
+    /// classic queue.
     single_until: BTreeMap<usize, u64>,
     /// The largest total size of the replication logs on each machine, since its window was last
     /// within its limit.
@@ -217,13 +217,15 @@ impl Watch {
             }
             let is_quorum =
                 node.state().queue_meta(id).is_some_and(|meta| meta.kind == QueueKind::Quorum);
-            if is_quorum && scene.leader(id) == Some(machine) {
-                self.single_until.remove(&queue);
+            let was_single = self.single_until.contains_key(&queue);
+            if is_quorum && was_single && scene.leader(id) == Some(machine) {
+                scene.ledger.note_quorum(queue);
             } else if !is_quorum
                 && scene.plan.clients.has_transient_messages
                 && n_replicas(&node, id) <= 1
             {
                 self.single_until.insert(queue, scene.world.now);
+                scene.ledger.note_classic(queue);
             }
         }
     }

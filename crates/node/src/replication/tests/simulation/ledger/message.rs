@@ -65,6 +65,8 @@ pub(super) struct Fate {
     pub(super) may_repeat: bool,
     /// Whether its one copy may reach the next queue twice.
     pub(super) may_leave_twice: bool,
+    /// Whether a change to a quorum queue has made it persistent.
+    pub(super) is_converted: bool,
     /// Whether a purge may have removed it, and whether that purge may not have counted it.
     pub(super) may_be_purged: bool,
     pub(super) may_be_uncounted: bool,
