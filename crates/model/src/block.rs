@@ -191,6 +191,17 @@ impl Block {
         self.bytes.len() + self.shared_bytes() >= BLOCK_TARGET
     }
 
+    /// Whether the records of `other` may be added. A large body stays apart, because every other
+    /// message in its chunk would have to read it, and would keep it in memory.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn has_room_for(&self, other: &Self) -> bool {
+        !self.is_full()
+            && self.byte_len() + other.byte_len() <= BLOCK_TARGET
+            && other.shared_bytes() < BLOCK_TARGET
+    }
+
     #[inline]
     fn shared_bytes(&self) -> usize {
         if self.bodies.is_empty() { 0 } else { self.bodies.iter().map(Bytes::len).sum() }

@@ -17,7 +17,7 @@ mod residence;
 mod restore;
 mod retime;
 
-use crate::block::{BLOCK_TARGET, Block};
+use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::queue::stats::Amount;
 use crate::queue::storage::arrival::Arrival;
@@ -154,8 +154,7 @@ impl Level {
             && tail.logged_at.is_none()
             && let arrival = Arrival::joining(tail, at, format)
             && let Some(own) = tail.own_block()
-            && !own.is_full()
-            && own.byte_len() + block.byte_len() <= BLOCK_TARGET
+            && own.has_room_for(&block)
         {
             arrival.copy(&block, 0..n, own);
             tail.grow(n);

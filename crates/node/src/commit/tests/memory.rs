@@ -144,6 +144,21 @@ fn dead_letter_that_keeps_its_chunk_in_memory_is_paged_out_for_a_waiter() {
 }
 
 #[test]
+fn small_message_is_read_without_the_large_one_behind_it() {
+    let bench = Bench::new();
+    for body in [5_000, 400_000].map(|len| Bytes::from(vec![0; len])) {
+        let mut batch = PublishBatch::default();
+        batch.block.push(&NewRecord { body: Body::Shared(&body), ..record(b"", true) });
+        bench.publish_batch(batch);
+        bench.commit();
+    }
+    bench.node.limit_memory(0);
+    bench.commit();
+    assert!(bench.main.queue.lock().log().block_memory() < 10_000);
+    assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(5_000));
+}
+
+#[test]
 fn paging_request_that_cannot_be_served_costs_one_group() {
     let bench = Bench::new();
     bench.node.state().journal().request_paging(1 << 30);

@@ -1,7 +1,7 @@
 //! Rebuilds a level during recovery: first from chunks, then from ops.
 
 use super::{Level, Slot};
-use crate::block::{BLOCK_TARGET, Block};
+use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::queue::stats::Amount;
 use crate::queue::storage::arrival::Arrival;
@@ -44,8 +44,7 @@ impl Level {
             && let Some(gap) = first.checked_sub(before.end()).filter(|n| *n < HOLES_IN_A_ROW_MAX)
             && let arrival = Arrival::joining(before, at, format)
             && let Some(own) = before.own_block()
-            && !own.is_full()
-            && own.byte_len() + block.byte_len() <= BLOCK_TARGET
+            && own.has_room_for(&block)
         {
             (0..gap).for_each(|_| own.push_hole());
             arrival.copy(&block, 0..block.len(), own);
