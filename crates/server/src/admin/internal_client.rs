@@ -54,7 +54,6 @@ pub(crate) async fn publish(
     let AdminPublish { user, vhost, exchange, routing_key, properties, body } = message;
     let work = async {
         let mut session = InternalSession::open(node, clock, &user, &vhost, true).await?;
-        session.wait_for_memory(body.len()).await;
         let publish =
             Publish { exchange, routing_key, mandatory: true, properties, body: body.into() };
         session.submit(Request::Publish(publish));
@@ -79,10 +78,7 @@ pub(crate) async fn publish_extended(
     let Some((first, _)) = messages.first() else { return Ok(AdminPublishOutcome::Routed) };
     let open = async {
         check_sections(node, messages.iter().map(|(_, sections)| sections))?;
-        let mut session =
-            InternalSession::open(node, clock, &first.user, &first.vhost, true).await?;
-        session.wait_for_memory(messages.iter().map(|(message, _)| message.body.len()).sum()).await;
-        Ok(session)
+        InternalSession::open(node, clock, &first.user, &first.vhost, true).await
     };
     let mut session = with_timeout(REQUEST_TIMEOUT, open).await?;
     for (message, sections) in &messages {
@@ -155,7 +151,6 @@ pub(crate) async fn put(
         check_sections(node, messages.iter().map(|(_, sections)| sections))?;
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
-        session.wait_for_memory(messages.iter().map(|(put, _)| put.body.len()).sum()).await;
         for (PutMessage { exchange, routing_key, properties, body }, sections) in &messages {
             let address = &encode_address(exchange, routing_key);
             session.put(

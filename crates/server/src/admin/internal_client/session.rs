@@ -7,25 +7,17 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::AdminError;
 use leveret_frontend::declarer::TopologyRequest;
 use leveret_frontend::internal::{FetchedMessage, Request, Response};
-use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::{Confirmation, LocalClient, Put};
 use leveret_node::{ClientSession, Node};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
-use std::time::Duration;
-
-/// The longest wait for memory before one step of publishing.
-const MEMORY_WAIT_MAX: Duration = Duration::from_millis(500);
-
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An open internal connection with one channel. Dropping it disconnects.
 pub(crate) struct InternalSession {
     session: ClientSession<LocalClient>,
     clock: Arc<Clock>,
-    memory: Arc<MemoryBudget>,
 }
 
 impl InternalSession {
@@ -38,17 +30,11 @@ impl InternalSession {
         confirm: bool,
     ) -> Result<Self, AdminError> {
         let mut session = node.open_internal_session::<LocalClient>(user, clock.now());
-        let memory = Arc::clone(node.memory());
-        session.protocol_mut().limit_message_size(memory.limits().overdraft);
-        let mut session = Self { session, clock: Arc::clone(clock), memory };
+        session.protocol_mut().limit_message_size(node.memory().limits().overdraft);
+        let mut session = Self { session, clock: Arc::clone(clock) };
         session.call(Request::Open { vhost: vhost.into() }).await?;
         session.call(Request::OpenChannel { confirm }).await?;
         Ok(session)
-    }
-
-    /// Waits until `bytes` of messages may be published.
-    pub(crate) async fn wait_for_memory(&mut self, bytes: usize) {
-        wait_for_room(&self.memory, bytes).await;
     }
 
     /// Queues a request. It is processed during the next wait for a response or a confirm.
@@ -153,37 +139,5 @@ impl Drop for InternalSession {
     /// Requeues the unacknowledged messages, also when the request is cancelled or times out.
     fn drop(&mut self) {
         self.session.disconnect(self.clock.now());
-    }
-}
-
-/// The wait is bounded and takes no place in the budget's line. A publisher within the process
-/// already holds its messages, which may be what exhausts the budget.
-async fn wait_for_room(memory: &MemoryBudget, bytes: usize) {
-    let room = async {
-        while bytes > UNCOUNTED_BYTES_MAX && memory.is_exhausted() {
-            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
-        }
-    };
-    _ = tokio::time::timeout(MEMORY_WAIT_MAX, room).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use leveret_frontend::memory::{MemoryLimits, MemoryUse};
-    use tokio::time::timeout;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn large_publish_waits_for_room_or_for_the_longest_wait() {
-        let memory = Arc::<MemoryBudget>::default();
-        memory.set_limits(MemoryLimits::new(1, 0));
-        let charge = memory.charge(MemoryUse::Messages, 2);
-        let wait = |bytes, limit| timeout(limit, wait_for_room(&memory, bytes));
-        assert!(wait(UNCOUNTED_BYTES_MAX, Duration::ZERO).await.is_ok());
-        assert!(wait(1 << 20, MEMORY_WAIT_MAX / 2).await.is_err());
-        assert!(wait(1 << 20, MEMORY_WAIT_MAX * 2).await.is_ok());
-        drop(charge);
-        assert!(wait(1 << 20, Duration::ZERO).await.is_ok());
     }
 }

@@ -151,7 +151,6 @@ impl Publisher {
         copies: Vec<MessageCopy>,
         answered: &mut Vec<(MessageCopy, Confirmation)>,
     ) -> Result<(), WorkbenchError> {
-        self.session.wait_for_memory(copies.iter().map(|copy| copy.body.len()).sum()).await;
         let mut pending = Vec::with_capacity(copies.len());
         for copy in copies {
             let MessageCopy { target, address, properties, body, sections, .. } = &copy;
