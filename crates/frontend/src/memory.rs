@@ -360,7 +360,7 @@ impl MemoryBudget {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
             reads: self.used_for(MemoryUse::Reads),
-            pinned: self.pinned_log_bytes(),
+            pinned: self.pinned_log_bytes() + self.used_for(MemoryUse::Output),
             limits: self.limits(),
         }
     }

@@ -14,6 +14,7 @@ use std::io::IoSlice;
 use std::ops::Range;
 
 use crate::limits::RESPONSE_BYTES_MAX;
+use crate::memory::UNCOUNTED_BYTES_MAX;
 
 /// The largest content after which the frame buffer is still reused. Only a burst of direct replies
 /// or returns exceeds it, and its memory must not stay with the connection.
@@ -30,8 +31,9 @@ pub struct Output {
     is_oversized: bool,
     /// The position of the first byte of `tail`.
     consumed: u64,
-    /// Large bodies, each with the position in `tail` at which it is inserted.
-    shared: VecDeque<(u64, Bytes)>,
+    shared: VecDeque<SharedPart>,
+    /// The unwritten bytes of the small bodies among those.
+    small_bytes: usize,
     /// The unwritten bytes outside `tail`: those of `shared`, released ones and external ones.
     shared_bytes: usize,
     /// The first unwritten bytes, which the socket's writer keeps elsewhere.
@@ -40,6 +42,16 @@ pub struct Output {
     deliveries: Spans,
     direct_replies: Spans,
     returns: Spans,
+}
+
+/// A body, or a part of one, that is held by reference.
+#[derive(Debug)]
+struct SharedPart {
+    /// The position in `tail` at which it is inserted.
+    position: u64,
+    bytes: Bytes,
+    /// Whether the whole body is too small to carry its own charge of the memory budget.
+    is_small: bool,
 }
 
 /// The unwritten parts of the output that hold one kind of message.
@@ -89,12 +101,35 @@ impl Output {
 
     /// Appends a body by reference. Nothing is copied.
     pub fn push_shared(&mut self, bytes: Bytes) {
+        let body_len = bytes.len();
+        self.push_reference(bytes, body_len);
+    }
+
+    /// Like [`Self::push_shared`], for a part of a body.
+    #[doc(hidden)]
+    pub fn push_part(&mut self, body: &Bytes, part: Range<usize>) {
+        self.push_reference(body.slice(part), body.len());
+    }
+
+    fn push_reference(&mut self, bytes: Bytes, body_len: usize) {
         if bytes.is_empty() {
             return;
         }
+        let is_small = body_len <= UNCOUNTED_BYTES_MAX;
+        if is_small {
+            self.small_bytes += bytes.len();
+        }
         self.shared_bytes += bytes.len();
         self.total_shared += bytes.len() as u64;
-        self.shared.push_back((self.position(), bytes));
+        self.shared.push_back(SharedPart { position: self.position(), bytes, is_small });
+    }
+
+    /// Replaces the small bodies by copies. Each may be a slice that keeps a whole chunk in memory.
+    #[doc(hidden)]
+    pub fn copy_small_bodies(&mut self) {
+        for part in self.shared.iter_mut().filter(|part| part.is_small) {
+            part.bytes = Bytes::copy_from_slice(&part.bytes);
+        }
     }
 
     /// Counts bytes that a protocol without a wire format holds for its client, so that the same
@@ -112,12 +147,13 @@ impl Output {
         self.tail.len() + self.shared_bytes
     }
 
-    /// Returns the memory of the buffer and of the messages that no queue holds, in bytes.
+    /// Returns the memory of the buffer and the small bodies, or of the messages that no queue
+    /// holds if that is more, in bytes.
     #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.tail.capacity().max(self.unqueued_len())
+        (self.tail.capacity() + self.small_bytes).max(self.unqueued_len())
     }
 
     /// Returns at least the bytes of returns and direct replies that are in memory.
@@ -227,9 +263,9 @@ impl Output {
             filled += 1;
             true
         };
-        for (position, body) in &self.shared {
-            let end = (position - self.consumed) as usize;
-            if !put(&self.tail[offset..end]) || !put(body) {
+        for part in &self.shared {
+            let end = (part.position - self.consumed) as usize;
+            if !put(&self.tail[offset..end]) || !put(&part.bytes) {
                 return filled;
             }
             offset = end;
@@ -254,7 +290,7 @@ impl Output {
     fn remove(&mut self, mut n: usize) {
         while n > 0 {
             let before = match self.shared.front() {
-                Some((position, _)) => (position - self.consumed) as usize,
+                Some(part) => (part.position - self.consumed) as usize,
                 None => self.tail.len(),
             };
             let step = n.min(before);
@@ -263,16 +299,19 @@ impl Output {
             if n == 0 {
                 break;
             }
-            let Some((_, body)) = self.shared.front_mut() else {
+            let Some(part) = self.shared.front_mut() else {
                 debug_assert!(n <= self.shared_bytes, "advanced past the end of the output");
                 self.shared_bytes = self.shared_bytes.saturating_sub(n);
                 break;
             };
-            let step = n.min(body.len());
-            body.advance(step);
+            let step = n.min(part.bytes.len());
+            part.bytes.advance(step);
             self.shared_bytes -= step;
+            if part.is_small {
+                self.small_bytes -= step;
+            }
             n -= step;
-            if body.is_empty() {
+            if part.bytes.is_empty() {
                 self.shared.pop_front();
             }
         }
@@ -353,6 +392,20 @@ mod tests {
         }
         out.advance(1);
         assert!(!out.has_too_many_responses());
+    }
+
+    #[test]
+    fn small_bodies_count_until_they_are_written_and_parts_of_large_ones_do_not() {
+        let mut out = Output::new();
+        out.push_part(&vec![0; UNCOUNTED_BYTES_MAX + 1].into(), 0..5_000);
+        assert_eq!(out.memory(), 0);
+        out.push_part(&vec![0; UNCOUNTED_BYTES_MAX].into(), 0..5_000);
+        out.push_shared(vec![0; 6_000].into());
+        assert_eq!(out.memory(), 11_000);
+        out.advance(6_000);
+        assert_eq!(out.memory(), 10_000);
+        out.release(10_000);
+        assert_eq!(out.memory(), 0);
     }
 
     #[test]

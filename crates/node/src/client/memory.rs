@@ -103,7 +103,7 @@ struct LargeOutput {
     charge: Charge,
     /// The bytes of unread returns and direct replies at the last look.
     unread: usize,
-    /// When the buffer is freed if it is empty.
+    /// When the buffer is freed if it is empty, and unread small bodies are copied.
     free_at: Timestamp,
 }
 
@@ -247,7 +247,7 @@ impl ConnectionMemory {
         }
     }
 
-    /// Counts the output, and frees a buffer that has been kept long enough.
+    /// Counts the output, and frees the memory that it has kept long enough.
     #[inline]
     pub(super) fn note_output(
         &mut self,
@@ -278,6 +278,7 @@ impl ConnectionMemory {
         if now >= large.free_at {
             large.free_at = free_at;
             out.free_buffer();
+            out.copy_small_bodies();
         } else if budget.has_much_unread_output() {
             out.free_buffer();
         }

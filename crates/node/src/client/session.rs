@@ -168,7 +168,7 @@ impl<P: Protocol> ClientSession<P> {
         self.out.total() > before
     }
 
-    /// Counts the memory of the output. Call it after [`Output::release`].
+    /// Counts the memory of the output. Call it after a write, and after [`Output::release`].
     #[doc(hidden)]
     #[inline]
     pub fn note_output(&mut self, now: Timestamp) {

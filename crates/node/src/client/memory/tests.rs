@@ -204,6 +204,18 @@ fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
     assert_eq!(budget.used_for(MemoryUse::Output), 3 * MIB);
 }
 
+#[test]
+fn unread_small_body_counts_and_soon_releases_its_chunk() {
+    let budget = budget();
+    let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());
+    out.push_shared(budget.track_as(MemoryUse::Reads, vec![0; MIB].into()).slice(..16_000));
+    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
+    assert_eq!(budget.used(), MIB + 16_000);
+    let due = memory.next_deadline().unwrap();
+    assert_eq!(memory.note_output(&budget, &mut out, due), Ok(()));
+    assert_eq!((budget.used(), out.len()), (16_000, 16_000));
+}
+
 /// Returns clients that share one slot for small incomplete messages.
 fn clients_of_one_slot<const N: usize>() -> [Client; N] {
     let (budget, slots) = (budget(), Arc::new(MemoryBudget::default()));

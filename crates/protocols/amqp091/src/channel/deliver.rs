@@ -223,7 +223,7 @@ fn put_shared_body(channel: u16, frame_max: u32, body: &Bytes, out: &mut Output)
     while at < body.len() {
         let end = body.len().min(at + max);
         out.buf().extend_from_slice(&body_frame_head(channel, end - at));
-        out.push_shared(body.slice(at..end));
+        out.push_part(body, at..end);
         out.buf().extend_from_slice(&[FRAME_END]);
         at = end;
     }

@@ -131,9 +131,7 @@ impl<'a> Parts<'a> {
             let part = within(to.prefix + from.body, to.body - from.body);
             let part = from.body + part.start..from.body + part.end;
             match self.body {
-                Body::Shared(body) if part.len() >= BODY_BY_REFERENCE => {
-                    out.push_shared(body.slice(part))
-                }
+                Body::Shared(body) if part.len() >= BODY_BY_REFERENCE => out.push_part(body, part),
                 body => out.buf().extend_from_slice(&body.bytes()[part]),
             }
             if to.prefix + to.body >= offset + len {
