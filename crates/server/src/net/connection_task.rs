@@ -666,6 +666,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         let probe = self.send_timer.deadline().is_some_and(|at| at <= now);
         let wrote = self.write(cx, probe).map_err(End::Io)?;
+        if wrote {
+            self.session.note_output(now);
+        }
         if self.session.output().is_empty() {
             self.spool = None;
         } else {
@@ -718,12 +721,13 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn write(&mut self, cx: &mut task::Context<'_>, probe: bool) -> io::Result<bool> {
         let mut wrote = false;
         loop {
+            if self.unflushed {
+                wrote |= probe && self.stream.write_now(&[]).is_some();
+                self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
+            }
             let out = self.session.output();
-            if out.is_empty() {
-                wrote |= probe && self.unflushed && self.stream.write_now(&[]).is_some();
-                if self.unflushed {
-                    self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
-                }
+            // TLS would take more into its buffer, which the memory budget does not count.
+            if out.is_empty() || self.unflushed {
                 return Ok(wrote);
             }
             let spooled;

@@ -91,6 +91,24 @@ async fn buffering_transport_is_flushed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn output_waits_outside_a_transport_that_cannot_flush() {
+    let broker = Fixture::start("task-unflushed", |_| {}).await;
+    let (_client, pipe) = duplex(PIPE_BYTES);
+    let address = SocketAddr::from(([127, 0, 0, 1], 5672));
+    let peer = Peer { remote: address, local: address, tls: None };
+    let context = Context { node: Arc::clone(broker.0.node()), clock: Arc::new(Clock::start()) };
+    let (stream, now) = (BufWriter::new(pipe), context.clock.now());
+    let mut task = Task::<Connection, _>::open(stream, &peer, &context, &Span::none(), now);
+    for n_left in [0, 1000] {
+        task.session.output().buf().extend_from_slice(&[0; 1000]);
+        task.write(&mut task::Context::from_waker(task::Waker::noop()), false).unwrap();
+        assert_eq!(task.session.output().len(), n_left);
+    }
+    task.finish(&End::Closed, &Span::none()).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn closed_connection_ends_although_its_output_is_stuck() {
     let broker = Fixture::start("task-close", |_| {}).await;
     let close_ok = frame(1, 0, &[0, 10, 0, 51]);
