@@ -719,10 +719,10 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Writes as much output as the socket accepts; with `probe`, even if it is not reported as
     /// writable. Returns whether anything was written.
     fn write(&mut self, cx: &mut task::Context<'_>, probe: bool) -> io::Result<bool> {
-        let mut wrote = false;
+        // A flush does not tell whether it has made progress.
+        let mut wrote = self.unflushed && self.stream.write_now(&[]).is_some();
         loop {
             if self.unflushed {
-                wrote |= probe && self.stream.write_now(&[]).is_some();
                 self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
             }
             let out = self.session.output();
