@@ -30,7 +30,7 @@ pub use self::holders::Holder;
 pub use self::line::Admission;
 pub use self::stalled::StalledPublishes;
 
-/// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
+/// The size up to which a message needs no room in the budget, and its body carries no charge.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
 /// The unread output of a connection from which a file is worth its cost, in bytes.
@@ -360,7 +360,8 @@ impl MemoryBudget {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
             reads: self.used_for(MemoryUse::Reads),
-            pinned: self.pinned_log_bytes() + self.used_for(MemoryUse::Output),
+            output: self.used_for(MemoryUse::Output),
+            pinned: self.pinned_log_bytes(),
             limits: self.limits(),
         }
     }

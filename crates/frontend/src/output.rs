@@ -9,12 +9,12 @@
 //! method replies and confirms, counts as a response.
 
 use bytes::{Buf, Bytes, BytesMut};
+use leveret_model::block::UNCOUNTED_BYTES_MAX;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::ops::Range;
 
 use crate::limits::RESPONSE_BYTES_MAX;
-use crate::memory::UNCOUNTED_BYTES_MAX;
 
 /// The largest content after which the frame buffer is still reused. Only a burst of direct replies
 /// or returns exceeds it, and its memory must not stay with the connection.
@@ -52,6 +52,8 @@ struct SharedPart {
     bytes: Bytes,
     /// Whether the whole body is too small to carry its own charge of the memory budget.
     is_small: bool,
+    /// Whether `bytes` is a copy that nothing else refers to.
+    is_copy: bool,
 }
 
 /// The unwritten parts of the output that hold one kind of message.
@@ -121,14 +123,20 @@ impl Output {
         }
         self.shared_bytes += bytes.len();
         self.total_shared += bytes.len() as u64;
-        self.shared.push_back(SharedPart { position: self.position(), bytes, is_small });
+        self.shared.push_back(SharedPart {
+            position: self.position(),
+            bytes,
+            is_small,
+            is_copy: false,
+        });
     }
 
     /// Replaces the small bodies by copies. Each may be a slice that keeps a whole chunk in memory.
     #[doc(hidden)]
     pub fn copy_small_bodies(&mut self) {
-        for part in self.shared.iter_mut().filter(|part| part.is_small) {
+        for part in self.shared.iter_mut().filter(|part| part.is_small && !part.is_copy) {
             part.bytes = Bytes::copy_from_slice(&part.bytes);
+            part.is_copy = true;
         }
     }
 

@@ -191,8 +191,8 @@ impl Block {
         self.bytes.len() + self.shared_bytes() >= BLOCK_TARGET
     }
 
-    /// Whether the records of `other` may be added. A large body stays apart, because every other
-    /// message in its chunk would have to read it, and would keep it in memory.
+    /// Whether the records of `other` may be added. Bodies that fill a block stay apart, because
+    /// every other message in their chunk would have to read them, and would keep them in memory.
     #[doc(hidden)]
     #[must_use]
     #[inline]

@@ -63,7 +63,8 @@ pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) uploads: usize,
     pub(super) reads: usize,
-    /// The logs of unavailable queues, and the output that clients have not read.
+    pub(super) output: usize,
+    /// The logs of unavailable queues.
     pub(super) pinned: usize,
     pub(super) limits: MemoryLimits,
 }
@@ -86,11 +87,11 @@ impl Usage {
 
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
-    /// Waiting frees neither the pinned bytes nor `stalled_bytes`, so up to one limit of them is
-    /// left out.
+    /// Waiting frees neither pinned logs nor `stalled_bytes`, so up to one limit of them is left
+    /// out. So is the output, which depends on clients and has bounds of its own.
     fn allows_overdraft(self, stalled_bytes: usize) -> bool {
         let pinned = (self.pinned + stalled_bytes).min(self.limits.total);
-        let others = self.total.saturating_sub(self.uploads + pinned);
+        let others = self.total.saturating_sub(self.uploads + self.output + pinned);
         self.has_room(0) || others <= self.at_rest()
     }
 

@@ -159,7 +159,7 @@ fn uploads_pass_pinned_logs_one_at_a_time_and_within_a_bound() {
 #[test]
 fn uploads_pass_unread_output_one_at_a_time() {
     let budget = budget();
-    let _unread = budget.charge(MemoryUse::Output, 1200 * KIB);
+    let _unread = budget.charge(MemoryUse::Output, 3000 * KIB);
     let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
     assert_eq!([first.ask(100), second.ask(100)], [Granted, Waiting]);
     drop(first);

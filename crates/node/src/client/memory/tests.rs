@@ -205,15 +205,17 @@ fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
 }
 
 #[test]
-fn unread_small_body_counts_and_soon_releases_its_chunk() {
+fn unread_small_bodies_count_and_release_their_chunks_once_those_are_many() {
     let budget = budget();
     let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());
-    out.push_shared(budget.track_as(MemoryUse::Reads, vec![0; MIB].into()).slice(..16_000));
-    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
-    assert_eq!(budget.used(), MIB + 16_000);
-    let due = memory.next_deadline().unwrap();
-    assert_eq!(memory.note_output(&budget, &mut out, due), Ok(()));
-    assert_eq!((budget.used(), out.len()), (16_000, 16_000));
+    let mut used_after_body = |second: u64| {
+        out.push_shared(budget.track_as(MemoryUse::Reads, vec![0; 2 * MIB].into()).slice(..16_000));
+        for ms in [second * 1000, second * 1000 + BUFFER_KEPT_MS] {
+            assert_eq!(memory.note_output(&budget, &mut out, Timestamp(ms)), Ok(()));
+        }
+        budget.used()
+    };
+    assert_eq!([used_after_body(0), used_after_body(1)], [2 * MIB + 16_000, 32_000]);
 }
 
 /// Returns clients that share one slot for small incomplete messages.
