@@ -26,11 +26,12 @@ use crate::queue::features::parked::Parked;
 use crate::queue::features::tables::Tables;
 use crate::queue::features::throttle::LetterFlow;
 use crate::queue::identity::Identity;
+use crate::queue::ranges::positions;
 use crate::queue::replica::Replica;
 use crate::queue::stats::QueueStats;
 use crate::queue::storage::disk::Disk;
 use crate::queue::storage::messages::Messages;
-use crate::queue::storage::messages::transition::{Moved, Transition};
+use crate::queue::storage::messages::transition::{Moved, Return, Transition};
 use crate::queue::storage::op_log::OpLog;
 use crate::queue::storage::ops::{DiskFootprint, LogMode, Persistence};
 use crate::settings::{EffectiveSettings, QueueKind, QueueSettings};
@@ -164,6 +165,12 @@ impl Log {
         let Some(moved) = self.messages.transition(range, to, &mut self.parked) else {
             return Moved::default();
         };
+        if matches!(to, Transition::Ready(Return::Unassigned { .. }))
+            && self.carryover.may_be_overtaken(&self.messages, range.first)
+            && let Some(level) = self.messages.level_mut(range.first.level())
+        {
+            level.mark_redelivered(positions(range));
+        }
         observer.on_transition(self, range, to, moved.footprint);
         if matches!(to, Transition::Gone)
             && let Some(window) = self.tables.window_mut()

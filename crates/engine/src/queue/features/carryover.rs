@@ -3,6 +3,7 @@
 //! Stored messages are never rewritten. Their expiry is computed again whenever they come into
 //! memory, and they stay in the priority level that they were published to.
 
+use crate::ids::Seq;
 use crate::queue::stats::QueueStats;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
@@ -11,8 +12,8 @@ use crate::time::Timestamp;
 use crate::view::MessageStats;
 use leveret_model::queue_meta::history::BacklogRules;
 
-/// How long after the time of a change its queue may still have had the former TTL. That time is
-/// taken before the change is proposed.
+/// How long after the time of a change its queue may still have had the former settings. That time
+/// is taken before the change is proposed.
 const APPLY_GRACE_MS: u64 = 60_000;
 
 /// The state of a queue that has been changed in place. Empty for other queues.
@@ -79,6 +80,17 @@ impl Carryover {
             |level: &Level| level.priority > max && level.has_arrival_after(changed_at);
         state.keeps_classic_levels =
             messages.iter().any(has_backlog) || !messages.iter().any(is_quorum_level);
+    }
+
+    /// Returns whether a message from before the change may have been overtaken by a later one that
+    /// only the change has put in a lower level.
+    pub(in crate::queue) fn may_be_overtaken(&self, messages: &Messages, message: Seq) -> bool {
+        let Some(rules) = self.rules() else { return false };
+        let slot = messages.level(message.level()).and_then(|level| level.slot(message.index()));
+        let Some(arrival) = slot.map(|slot| slot.arrival_of(message.index())) else { return false };
+        let mut lower = messages.iter().filter(|level| level.priority < message.level());
+        arrival <= rules.changed_at.plus(APPLY_GRACE_MS)
+            && lower.any(|level| level.last_arrival >= arrival && level.has_handed_out())
     }
 
     /// Notes that the queue, whose counters are `stats`, changes between classic and quorum.

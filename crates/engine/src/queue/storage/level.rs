@@ -98,6 +98,11 @@ impl Level {
         self.visible
     }
 
+    /// Whether any message has ever left the ready tail.
+    pub(in crate::queue) fn has_handed_out(&self) -> bool {
+        self.read > 0
+    }
+
     /// Returns the first position at or after `position` that may be live. The caller must still
     /// skip holes in the block.
     pub(in crate::queue) fn live_from(&self, position: u64) -> Option<u64> {

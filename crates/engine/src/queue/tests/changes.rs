@@ -138,6 +138,19 @@ fn order_survives_changes_of_the_type_in_both_directions() {
 }
 
 #[test]
+fn untaken_backlog_is_marked_if_a_message_of_the_new_type_has_overtaken_it() {
+    let mut bench = Bench::new(quorum());
+    bench.consume(ConsumerSpec { prefetch: 1, ..spec(1) });
+    bench.publish(1..2);
+    change(&mut bench, classic());
+    bench.consume(spec(2));
+    bench.publish(2..3);
+    assert_eq!(bench.take_numbers(2), [2]);
+    bench.cancel(1);
+    assert_eq!(bench.take_numbers(2), [-1]);
+}
+
+#[test]
 fn order_survives_a_restart_after_two_changes_of_the_type() {
     let (mut bench, mut disk) = (logged(quorum()), Disk::default());
     bench.publish(1..3);
