@@ -33,10 +33,6 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message needs no room in the budget, and its body carries no charge.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
-/// The unread output of a connection from which a file is worth its cost, in bytes.
-#[doc(hidden)]
-pub const SPOOLED_BYTES_MIN: usize = 128 * 1024;
-
 /// The least value of [`MemoryLimits::copies_max`].
 const COPIES_BYTES_MIN: usize = 8 << 20;
 

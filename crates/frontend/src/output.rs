@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use crate::limits::RESPONSE_BYTES_MAX;
 
-/// The largest content after which the frame buffer is still reused. Only a burst of direct replies
+/// The largest frame buffer that is reused. Only a burst of direct replies
 /// or returns exceeds it, and its memory must not stay with the connection.
 const REUSED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -27,12 +27,13 @@ const REUSED_BYTES_MAX: usize = 4 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub struct Output {
     tail: BytesMut,
-    /// Whether `tail` has exceeded [`REUSED_BYTES_MAX`] since it was allocated.
-    is_oversized: bool,
+    /// The allocation of `tail` before its last write. Its capacity leaves out what is written.
+    allocated: usize,
     /// The position of the first byte of `tail`.
     consumed: u64,
+    /// The bodies that are held by reference.
     shared: VecDeque<SharedPart>,
-    /// The unwritten bytes of the small bodies among those.
+    /// The sum of their [`SharedPart::small_bytes`].
     small_bytes: usize,
     /// The unwritten bytes outside `tail`: those of `shared`, released ones and external ones.
     shared_bytes: usize,
@@ -50,10 +51,8 @@ struct SharedPart {
     /// The position in `tail` at which it is inserted.
     position: u64,
     bytes: Bytes,
-    /// Whether the whole body is too small to carry its own charge of the memory budget.
-    is_small: bool,
-    /// Whether `bytes` is a copy that nothing else refers to.
-    is_copy: bool,
+    /// The memory that it keeps until it is written, unless the body carries its own charge.
+    small_bytes: usize,
 }
 
 /// The unwritten parts of the output that hold one kind of message.
@@ -103,41 +102,27 @@ impl Output {
 
     /// Appends a body by reference. Nothing is copied.
     pub fn push_shared(&mut self, bytes: Bytes) {
-        let body_len = bytes.len();
-        self.push_reference(bytes, body_len);
+        let len = bytes.len();
+        self.push_reference(bytes, if len <= UNCOUNTED_BYTES_MAX { len } else { 0 });
     }
 
     /// Like [`Self::push_shared`], for a part of a body.
     #[doc(hidden)]
     pub fn push_part(&mut self, body: &Bytes, part: Range<usize>) {
-        self.push_reference(body.slice(part), body.len());
+        // The last part keeps the whole body when the others are written.
+        let kept = if part.end == body.len() { body.len() } else { part.len() };
+        let small_bytes = if body.len() <= UNCOUNTED_BYTES_MAX { kept } else { 0 };
+        self.push_reference(body.slice(part), small_bytes);
     }
 
-    fn push_reference(&mut self, bytes: Bytes, body_len: usize) {
+    fn push_reference(&mut self, bytes: Bytes, small_bytes: usize) {
         if bytes.is_empty() {
             return;
         }
-        let is_small = body_len <= UNCOUNTED_BYTES_MAX;
-        if is_small {
-            self.small_bytes += bytes.len();
-        }
+        self.small_bytes += small_bytes;
         self.shared_bytes += bytes.len();
         self.total_shared += bytes.len() as u64;
-        self.shared.push_back(SharedPart {
-            position: self.position(),
-            bytes,
-            is_small,
-            is_copy: false,
-        });
-    }
-
-    /// Replaces the small bodies by copies. Each may be a slice that keeps a whole chunk in memory.
-    #[doc(hidden)]
-    pub fn copy_small_bodies(&mut self) {
-        for part in self.shared.iter_mut().filter(|part| part.is_small && !part.is_copy) {
-            part.bytes = Bytes::copy_from_slice(&part.bytes);
-            part.is_copy = true;
-        }
+        self.shared.push_back(SharedPart { position: self.position(), bytes, small_bytes });
     }
 
     /// Counts bytes that a protocol without a wire format holds for its client, so that the same
@@ -161,7 +146,7 @@ impl Output {
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        (self.tail.capacity() + self.small_bytes).max(self.unqueued_len())
+        (self.allocated.max(self.tail.capacity()) + self.small_bytes).max(self.unqueued_len())
     }
 
     /// Returns at least the bytes of returns and direct replies that are in memory.
@@ -201,7 +186,7 @@ impl Output {
     #[doc(hidden)]
     pub fn free_buffer(&mut self) {
         if self.tail.is_empty() {
-            self.tail = BytesMut::new();
+            (self.tail, self.allocated) = (BytesMut::new(), 0);
         }
     }
 
@@ -315,11 +300,9 @@ impl Output {
             let step = n.min(part.bytes.len());
             part.bytes.advance(step);
             self.shared_bytes -= step;
-            if part.is_small {
-                self.small_bytes -= step;
-            }
             n -= step;
             if part.bytes.is_empty() {
+                self.small_bytes -= part.small_bytes;
                 self.shared.pop_front();
             }
         }
@@ -327,14 +310,14 @@ impl Output {
 
     fn consume_tail(&mut self, n: usize) {
         self.consumed += n as u64;
-        self.is_oversized |= self.tail.len() > REUSED_BYTES_MAX;
+        self.allocated = self.allocated.max(self.tail.capacity());
         if n < self.tail.len() {
-            self.tail.advance(n);
-        } else if std::mem::take(&mut self.is_oversized) {
-            self.tail = BytesMut::new();
-        } else {
-            // Clearing keeps the capacity for the next batch; advancing would lose it.
-            self.tail.clear();
+            return self.tail.advance(n);
+        }
+        // Clearing keeps the capacity for the next batch; advancing would lose it.
+        self.tail.clear();
+        if self.allocated > REUSED_BYTES_MAX {
+            self.free_buffer();
         }
     }
 
@@ -407,12 +390,26 @@ mod tests {
         let mut out = Output::new();
         out.push_part(&vec![0; UNCOUNTED_BYTES_MAX + 1].into(), 0..5_000);
         assert_eq!(out.memory(), 0);
-        out.push_part(&vec![0; UNCOUNTED_BYTES_MAX].into(), 0..5_000);
+        let body = Bytes::from(vec![0; 8_000]);
+        out.push_part(&body, 0..5_000);
+        out.push_part(&body, 5_000..8_000);
         out.push_shared(vec![0; 6_000].into());
-        assert_eq!(out.memory(), 11_000);
-        out.advance(6_000);
-        assert_eq!(out.memory(), 10_000);
-        out.release(10_000);
+        let memory_after = |n| {
+            out.advance(n);
+            out.memory()
+        };
+        assert_eq!([5_000, 7_999, 6_000, 1].map(memory_after), [19_000, 14_000, 6_000, 0]);
+    }
+
+    #[test]
+    fn written_part_of_the_buffer_counts_until_the_buffer_is_freed() {
+        let mut out = Output::new();
+        out.buf().resize(100_000, 0);
+        for n in [99_999, 1] {
+            out.advance(n);
+            assert_eq!(out.memory(), 100_000);
+        }
+        out.free_buffer();
         assert_eq!(out.memory(), 0);
     }
 

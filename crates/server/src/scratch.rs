@@ -1,5 +1,7 @@
 //! Files without a name, for bytes that would otherwise fill the memory. They end with the process.
 
+mod pages;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -7,6 +9,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::monitor::resources;
+
+pub(crate) use self::pages::PagedFile;
 
 /// The free disk space at which the alarm begins, in bytes.
 static DISK_FREE_LIMIT: AtomicU64 = AtomicU64::new(0);

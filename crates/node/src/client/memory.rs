@@ -103,7 +103,7 @@ struct LargeOutput {
     charge: Charge,
     /// The bytes of unread returns and direct replies at the last look.
     unread: usize,
-    /// When the buffer is freed if it is empty, and small bodies may be copied.
+    /// When the buffer is freed if it is empty.
     free_at: Timestamp,
 }
 
@@ -275,14 +275,8 @@ impl ConnectionMemory {
                 free_at,
             })
         });
-        if now >= large.free_at {
+        if now >= large.free_at || budget.has_much_unread_output() {
             large.free_at = free_at;
-            out.free_buffer();
-            // Otherwise the subscribers of a fan-out keep sharing their bodies.
-            if budget.exceeds_share(MemoryUse::Reads, 4) {
-                out.copy_small_bodies();
-            }
-        } else if budget.has_much_unread_output() {
             out.free_buffer();
         }
         let unread = out.unqueued_len();

@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
-use leveret_frontend::memory::{MemoryBudget, SPOOLED_BYTES_MIN};
+use leveret_frontend::memory::MemoryBudget;
 use leveret_frontend::{ConnectionState, Peer};
 
 use crate::client::{ClientSession, OutputState};
@@ -48,8 +48,8 @@ struct Task<P> {
     needs_more: bool,
     /// The output that a server would have moved to a file.
     spooled: Vec<u8>,
-    /// Whether the last run has left at least [`SPOOLED_BYTES_MIN`] of unread output in memory.
-    has_much_unread: bool,
+    /// Whether the last run has left unread output in memory.
+    has_unread: bool,
     is_woken: Arc<Flag>,
 }
 
@@ -101,7 +101,7 @@ impl Socket {
             pending: Vec::new(),
             needs_more: false,
             spooled: Vec::new(),
-            has_much_unread: false,
+            has_unread: false,
             is_woken: Arc::new(Flag(AtomicBool::new(true))),
         };
         Self { task: Box::new(task), buffers: Buffers::default() }
@@ -203,9 +203,10 @@ impl<P: Protocol> Task<P> {
 
     /// Moves unread output out of a node that is crowded or short of memory.
     fn spool(&mut self, now: Timestamp) {
-        let is_much = self.session.output().len_in_memory() >= SPOOLED_BYTES_MIN;
-        let mut has_more = self.session.is_node_crowded() || is_much && self.memory.is_exhausted();
-        self.has_much_unread = is_much && !has_more;
+        let is_unread = self.session.output().len_in_memory() > 0;
+        let mut has_more =
+            self.session.is_node_crowded() || is_unread && self.memory.is_exhausted();
+        self.has_unread = is_unread && !has_more;
         while has_more {
             let output = self.session.output();
             while output.len_in_memory() > 0 {
@@ -244,12 +245,12 @@ impl<P: Protocol> AnyTask for Task<P> {
             || self.session.has_work()
             || self.session.next_deadline().is_some_and(|at| at <= now)
             || self.can_receive(buffers, now)
-            || self.has_much_unread && self.memory.is_exhausted()
+            || self.has_unread && self.memory.is_exhausted()
     }
 
     fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool {
         self.is_woken.0.store(false, Ordering::Relaxed);
-        self.has_much_unread = false;
+        self.has_unread = false;
         if buffers.is_ended {
             self.session.note_client_left(now);
         }

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::info::{Protocol, ServerInfo};
 use crate::net::link_peer::PEER_PREFIX;
 use crate::net::listener::accept::ConnectionSlots;
-use crate::net::spool::SpoolFile;
+use crate::scratch::PagedFile;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
@@ -287,7 +287,7 @@ impl Services for LinkHost {
         let directory = self.broker.node.resources().spool_directory();
         let directory =
             directory.ok_or_else(|| io::Error::other("the node has no data directory"))?;
-        Ok(Box::new(SpoolFile::create(directory)?))
+        Ok(Box::new(PagedFile::create(directory)?))
     }
 
     fn stores_progress(&self) -> bool {

@@ -321,7 +321,7 @@ struct Task<P: Protocol, S> {
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
     cork: Cork,
-    /// `Some` from when the client leaves much output unread until it has read all.
+    /// `Some` from when the client leaves output unread until it has read all.
     spool: Option<Box<Spool>>,
     send_timer: SendTimer,
     timer: Deadline,
@@ -688,12 +688,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Moves the unwritten output to a file if others need its memory.
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
-        let is_needed = Spool::is_needed(self.session.output());
-        let is_waiting = !is_needed && self.session.has_proxied_deliveries();
-        if self.spool.is_none() && !is_needed && !is_waiting {
-            return;
-        }
         let spool = self.spool.get_or_insert_default();
+        let is_waiting =
+            self.session.output().len_in_memory() == 0 && self.session.has_proxied_deliveries();
         let may_be_late = spool.deadline().is_some_and(|at| at <= now);
         let is_crowded = may_be_late && self.session.is_node_crowded();
         let proxied = Proxied { is_waiting, is_crowded };

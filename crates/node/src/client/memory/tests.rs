@@ -205,17 +205,16 @@ fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
 }
 
 #[test]
-fn unread_small_bodies_count_and_release_their_chunks_once_those_are_many() {
+fn unread_small_bodies_count_until_they_are_released() {
     let budget = budget();
     let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());
-    let mut used_after_body = |second: u64| {
-        out.push_shared(budget.track_as(MemoryUse::Reads, vec![0; 2 * MIB].into()).slice(..16_000));
-        for ms in [second * 1000, second * 1000 + BUFFER_KEPT_MS] {
-            assert_eq!(memory.note_output(&budget, &mut out, Timestamp(ms)), Ok(()));
-        }
+    out.push_shared(budget.track_as(MemoryUse::Reads, vec![0; 2 * MIB].into()).slice(..16_000));
+    let used_after = |released| {
+        out.release(released);
+        assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
         budget.used()
     };
-    assert_eq!([used_after_body(0), used_after_body(1)], [2 * MIB + 16_000, 32_000]);
+    assert_eq!([0, 16_000].map(used_after), [2 * MIB + 16_000, 0]);
 }
 
 /// Returns clients that share one slot for small incomplete messages.

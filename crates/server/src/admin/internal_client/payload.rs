@@ -3,7 +3,7 @@
 //! A payload shares its queue's memory, which counts in the node's budget. Publishers must not wait
 //! for a slow HTTP client, so a payload that is not sent soon moves to a file.
 
-use crate::net::spool::SpoolFile;
+use crate::scratch::PagedFile;
 use bytes::Bytes;
 use leveret_engine::Delivery;
 use leveret_engine::view::payload::{COPIED_BYTES_MAX, Payload, StreamedMessage};
@@ -30,7 +30,7 @@ struct LargePayload {
 
 enum Place {
     Memory(Bytes),
-    File(SpoolFile),
+    File(PagedFile),
 }
 
 /// Converts a message, with at most `keep_bytes` of its body. The caller fills in `message_count`.
@@ -50,7 +50,7 @@ pub(super) fn to_streamed(found: Delivery, keep_bytes: usize, node: &Node) -> St
 
 /// Copies a payload to a file at once. Returns `None` if that fails.
 pub(in crate::admin) fn to_file(payload: &[u8], directory: &Path) -> Option<Arc<dyn Payload>> {
-    let file = SpoolFile::of(payload, directory)
+    let file = PagedFile::of(payload, directory)
         .inspect_err(|error| debug!(%error, "cannot move a browsed payload to a file"))
         .ok()?;
     Some(Arc::new(LargePayload { size: payload.len(), place: Mutex::new(Place::File(file)) }))
@@ -84,7 +84,7 @@ impl LargePayload {
     fn spool(&self, directory: &Path) -> io::Result<()> {
         let mut place = self.place.lock();
         if let Place::Memory(body) = &*place {
-            let file = SpoolFile::of(&body[..self.size], directory)?;
+            let file = PagedFile::of(&body[..self.size], directory)?;
             *place = Place::File(file);
         }
         Ok(())
@@ -99,7 +99,7 @@ impl Payload for LargePayload {
     fn piece(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>> {
         let read = match &*self.place.lock() {
             Place::Memory(body) => Ok(body.get(range)?.to_vec()),
-            Place::File(file) => file.read(range.start as u64, range.len()),
+            Place::File(file) => file.read(range.start, range.len()),
         };
         if let Err(error) = &read {
             error!(%error, "cannot read a payload from its file; the HTTP response is cut short");
