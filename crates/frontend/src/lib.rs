@@ -135,6 +135,8 @@ pub use internal::LocalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
+pub use output::withheld::{MemoryFile, OutputFile, Withheld, WithheldSet};
+#[doc(hidden)]
 pub use protocol::Container;
 #[doc(hidden)]
 pub use publisher::TopicKeys;

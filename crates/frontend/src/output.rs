@@ -8,12 +8,16 @@
 //! Returns count as pushed too, because many publishers never read them. Everything else, such as
 //! method replies and confirms, counts as a response.
 
+pub(crate) mod withheld;
+
 use bytes::{Buf, Bytes, BytesMut};
+use leveret_model::BODY_BY_REFERENCE;
 use leveret_model::block::UNCOUNTED_BYTES_MAX;
 use std::collections::VecDeque;
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 
+use self::withheld::WithheldSet;
 use crate::limits::RESPONSE_BYTES_MAX;
 
 /// The largest frame buffer that is reused. Only a burst of direct replies
@@ -43,6 +47,7 @@ pub struct Output {
     deliveries: Spans,
     direct_replies: Spans,
     returns: Spans,
+    withheld: Option<Box<WithheldSet>>,
 }
 
 /// A body, or a part of one, that is held by reference.
@@ -141,12 +146,35 @@ impl Output {
     }
 
     /// Returns the memory of the buffer and the small bodies, or of the messages that no queue
-    /// holds if that is more, in bytes.
+    /// holds if that is more, plus that of the withheld bytes.
     #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        (self.allocated.max(self.tail.capacity()) + self.small_bytes).max(self.unqueued_len())
+        let own = self.allocated.max(self.tail.capacity()) + self.small_bytes;
+        own.max(self.unqueued_len()) + self.withheld_memory()
+    }
+
+    /// Returns the bytes that wait for the client's flow control before they enter the output.
+    #[doc(hidden)]
+    pub fn withheld_mut(&mut self) -> &mut WithheldSet {
+        self.withheld.get_or_insert_default()
+    }
+
+    /// Returns their [`WithheldSet::memory`].
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn withheld_memory(&self) -> usize {
+        self.withheld.as_ref().map_or(0, |withheld| withheld.memory())
+    }
+
+    /// Returns whether some of them have waited for the client to read, and can go on.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_room_for_withheld(&self) -> bool {
+        self.withheld.as_ref().is_some_and(|withheld| withheld.has_room_beside(self.len()))
     }
 
     /// Returns at least the bytes of returns and direct replies that are in memory.
@@ -166,6 +194,25 @@ impl Output {
         self.shared_bytes += n;
     }
 
+    /// Releases all bytes in memory, each piece once `copy` has succeeded for it.
+    ///
+    /// # Errors
+    /// Fails if `copy` does. The rest is still in memory then.
+    #[doc(hidden)]
+    pub fn release_with(
+        &mut self,
+        mut copy: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        while self.len_in_memory() > 0 {
+            let mut first = [IoSlice::new(&[])];
+            assert_eq!(self.chunks(&mut first), 1, "external bytes cannot be released");
+            copy(&first[0])?;
+            self.release(first[0].len());
+        }
+        self.free_buffer();
+        Ok(())
+    }
+
     /// Returns the number of released bytes, which must be written before [`Self::chunks`].
     #[doc(hidden)]
     #[inline]
@@ -180,6 +227,14 @@ impl Output {
     #[must_use]
     pub fn len_in_memory(&self) -> usize {
         self.len() - self.released_len()
+    }
+
+    /// Returns whether unwritten or withheld bytes are in memory.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn holds_memory(&self) -> bool {
+        self.len_in_memory() > 0 || self.withheld_memory() > 0
     }
 
     /// Frees the buffer if it is empty.
@@ -279,14 +334,37 @@ impl Output {
         self.remove(n - n_released);
     }
 
+    /// Appends the first `n` bytes of [`Self::chunks`] to `other`, and removes them.
+    fn move_to(&mut self, other: &mut Self, mut n: usize) {
+        while n > 0 {
+            let mut step = n.min(self.len_before_shared());
+            other.tail.extend_from_slice(&self.tail[..step]);
+            if step == 0 {
+                let SharedPart { bytes, small_bytes, .. } = &self.shared[0];
+                step = n.min(bytes.len());
+                if step < BODY_BY_REFERENCE {
+                    other.tail.extend_from_slice(&bytes[..step]);
+                } else {
+                    other.push_reference(bytes.slice(..step), *small_bytes);
+                }
+            }
+            self.remove(step);
+            n -= step;
+        }
+    }
+
+    #[inline]
+    fn len_before_shared(&self) -> usize {
+        match self.shared.front() {
+            Some(part) => (part.position - self.consumed) as usize,
+            None => self.tail.len(),
+        }
+    }
+
     #[inline]
     fn remove(&mut self, mut n: usize) {
         while n > 0 {
-            let before = match self.shared.front() {
-                Some(part) => (part.position - self.consumed) as usize,
-                None => self.tail.len(),
-            };
-            let step = n.min(before);
+            let step = n.min(self.len_before_shared());
             self.consume_tail(step);
             n -= step;
             if n == 0 {

@@ -1,9 +1,14 @@
 //! Tests that clients which do not read hold up nobody, and get all their messages later.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{Client, FieldTable, Outgoing, TIMEOUT, arguments, basic, eventually, text};
+use socket2::{Domain, Socket, Type};
 
 use super::nodes::Nodes;
+use super::wire::Amqp10;
 use super::{MIB, SMALL_LIMIT};
 
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -35,6 +40,69 @@ fn workers_publish_their_results_before_they_read_their_jobs() {
             assert!(worker.next_message(1).body == body);
         }
     });
+}
+
+/// Subscribes to a topic over STOMP, with a socket for which the kernel buffers little.
+fn narrow_subscriber(nodes: &Nodes, topic: usize) -> BufReader<TcpStream> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.set_tcp_mss(1000).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.connect(&nodes.first().stomp.into()).unwrap();
+    let mut socket = BufReader::new(TcpStream::from(socket));
+    let subscribe = format!("SUBSCRIBE\nid:0\ndestination:/topic/{topic}\nreceipt:r\n\n\0");
+    for frame in ["CONNECT\naccept-version:1.2\nhost:/\n\n\0", &subscribe] {
+        socket.get_mut().write_all(frame.as_bytes()).unwrap();
+        socket.skip_until(0).unwrap();
+    }
+    socket
+}
+
+#[test]
+fn many_stalled_consumers_with_one_unread_message_each_hold_up_no_publisher() {
+    for (n_consumers, size, n_messages) in [(800, 120_000, 2), (1500, 30_000, 5)] {
+        let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+        let body = Vec::from_iter(1..=250).repeat(size / 250);
+        let mut publisher = Client::connect(nodes.brokers()[0]);
+        publisher.confirms(1);
+        let consumers = Vec::from_iter((0..n_consumers).map(|n| narrow_subscriber(&nodes, n)));
+        nodes.beside_bystanders(|| {
+            for topic in (0..n_messages).flat_map(|_| 0..n_consumers) {
+                let message = Outgoing::new("amq.topic", &topic.to_string(), body.clone());
+                publisher.publish_confirmed(1, &message);
+            }
+        });
+        for mut consumer in consumers.into_iter().step_by(100) {
+            for _ in 0..n_messages {
+                let mut frame = Vec::new();
+                consumer.read_until(0, &mut frame).unwrap();
+                assert!(frame[..frame.len() - 1].ends_with(&body));
+            }
+        }
+    }
+}
+
+#[test]
+fn receivers_whose_session_window_ends_within_a_message_hold_up_no_publisher() {
+    for n_nodes in [1, 3] {
+        let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
+        let body = pattern(6 * MIB);
+        let mut publisher = Client::connect(nodes.brokers()[0]);
+        publisher.confirms(1);
+        publisher.declare_durable(1, "jobs", FieldTable::default());
+        nodes.beside_bystanders(|| {
+            let mut receivers = Vec::new();
+            for n in 0..16 {
+                receivers.push(Amqp10::receiver(nodes.nth(n), "jobs"));
+                receivers[n].grant(1);
+                publisher.publish_confirmed(1, &Outgoing::new("", "jobs", body.clone()));
+            }
+            for receiver in &mut receivers {
+                receiver.grant(1000);
+                assert!(receiver.receive() == body);
+            }
+        });
+    }
 }
 
 #[test]

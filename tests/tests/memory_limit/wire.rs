@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 
 use bytes::BytesMut;
 use leveret_amqp10::{
-    AnyTarget, Attach, Begin, Delivery, Flow, Frame, Open, Performative, ProtocolHeader, Role,
-    SaslInit, Source, Target, put_data,
+    AnyTarget, Attach, Begin, Delivery, Flow, Frame, Message, Open, Performative, ProtocolHeader,
+    Role, SaslInit, Source, Target, put_data,
 };
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{AMQPClass, Client, Event, Login, Outgoing, TIMEOUT, connection};
@@ -130,7 +130,7 @@ pub(super) struct Amqp10 {
 }
 
 impl Amqp10 {
-    /// Attaches a receiver, which never grants credit.
+    /// Attaches a receiver, without credit.
     pub(super) fn receiver(node: Listeners, queue: &str) -> Self {
         let address = format!("/queues/{queue}");
         let source = Some(Source { address: Some(&address), ..Source::default() });
@@ -138,6 +138,31 @@ impl Amqp10 {
             node,
             &Attach { name: "in", role: Role::Receiver, source, ..Attach::default() },
         )
+    }
+
+    /// Lets a receiver take one message, and its session `n_frames` frames since its begin.
+    pub(super) fn grant(&mut self, n_frames: u32) {
+        let (handle, link_credit) = (Some(0), Some(1));
+        let mut out = Vec::new();
+        Flow { incoming_window: n_frames, handle, link_credit, ..Flow::default() }.put(&mut out, 0);
+        self.write(&out).unwrap();
+    }
+
+    /// Reads the body of a receiver's message.
+    pub(super) fn receive(&mut self) -> Vec<u8> {
+        let mut message = Vec::new();
+        loop {
+            let bytes = self.read_frame().unwrap();
+            let (frame, _) = Frame::split(&bytes, u32::MAX).unwrap().unwrap();
+            if let Ok((Performative::Transfer(transfer), payload)) =
+                Performative::decode(frame.body)
+            {
+                message.extend_from_slice(payload);
+                if !transfer.more {
+                    return Message::decode(&message).unwrap().body.only_data().unwrap().to_vec();
+                }
+            }
+        }
     }
 
     fn sender(node: Listeners, exchange: &str) -> Self {

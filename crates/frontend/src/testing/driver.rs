@@ -9,7 +9,7 @@ use leveret_model::{ChannelKey, ConnectionId, Delivery, QueueId, Timestamp};
 use super::FakeNode;
 use crate::contract::{Event, Protocol};
 use crate::lock::{LockRequest, LockResult};
-use crate::{Answer, Output, Peer};
+use crate::{Answer, MemoryFile, Output, Peer};
 
 /// The turns without any activity after which polled connections are idle.
 const QUIET_POLLS: u32 = 3;
@@ -128,7 +128,7 @@ impl<'a> Driver<'a> {
         is_active |= self.dispatch_notices();
         self.end_batches();
         for task in self.tasks.values_mut() {
-            task.write();
+            is_active |= task.write();
         }
         is_active
     }
@@ -190,7 +190,7 @@ impl<'a> Driver<'a> {
 trait Task {
     /// Passes the unread input to the connection. Returns whether it consumed any.
     fn read(&mut self, node: &mut FakeNode) -> bool;
-    /// Continues with input that waited for room in the output. Returns whether there was any.
+    /// Continues with work that waited for room in the output. Returns whether there was any.
     fn resume(&mut self, node: &mut FakeNode) -> bool;
     fn wake(&mut self, node: &mut FakeNode);
     fn tick(&mut self, node: &mut FakeNode);
@@ -198,7 +198,8 @@ trait Task {
     fn deliver(&mut self, delivery: &Delivery, now: Timestamp) -> bool;
     fn serve_lock(&mut self, request: &LockRequest, node: &mut FakeNode) -> Option<LockResult>;
     fn end_batch(&mut self);
-    fn write(&mut self);
+    /// Passes the output to the test. Returns whether that has made room for withheld bytes.
+    fn write(&mut self) -> bool;
     fn next_deadline(&self) -> Option<Timestamp>;
 }
 
@@ -223,7 +224,11 @@ impl<P: Protocol> Task for ProtocolTask<'_, P> {
         if is_due {
             self.tick(node);
         }
-        is_due
+        let has_room = self.socket.out.has_room_for_withheld();
+        if has_room {
+            self.event(Event::Delivered, node);
+        }
+        is_due || has_room
     }
 
     fn wake(&mut self, node: &mut FakeNode) {
@@ -258,7 +263,7 @@ impl<P: Protocol> Task for ProtocolTask<'_, P> {
         self.protocol.batch_end(&mut self.socket.out);
     }
 
-    fn write(&mut self) {
+    fn write(&mut self) -> bool {
         let Socket { received, out, .. } = self.socket;
         while !out.is_empty() {
             let mut slices = [IoSlice::new(&[]); 8];
@@ -269,6 +274,12 @@ impl<P: Protocol> Task for ProtocolTask<'_, P> {
             }
             out.advance(received.len() - start);
         }
+        if out.withheld_memory() > 0 {
+            // As a node does that is short of memory.
+            let stored = out.withheld_mut().store(|| Box::new(MemoryFile::default()));
+            assert!(stored.is_ok(), "{stored:?}");
+        }
+        out.has_room_for_withheld()
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {

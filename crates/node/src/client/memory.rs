@@ -45,6 +45,10 @@ const BUFFER_KEPT_MS: u64 = 1000;
 /// output of all connections takes more than half of the budget. Their senders cannot wait.
 const UNREAD_BYTES_MAX: usize = 1024 * 1024;
 
+/// The unwritten output from which a connection's send timeout runs although it waits for memory.
+/// Its client may be stuck in a write, while its unread deliveries hold that very memory.
+const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
+
 /// The reason why the memory budget closes a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum MemoryError {
@@ -229,6 +233,11 @@ impl ConnectionMemory {
         self.upload.as_ref().is_some_and(|upload| upload.is_waiting())
             || self.slot.as_ref().is_some_and(|slot| slot.is_waiting())
             || self.held.as_ref().is_some_and(|held| held.is_waiting())
+    }
+
+    /// Returns whether it waits for memory that is not just its own output.
+    pub(super) fn waits_for_others(&self, out: &Output) -> bool {
+        self.is_waiting() && out.len_in_memory() < PINNING_OUTPUT_BYTES
     }
 
     /// Returns the most bytes of the next read. `is_congested` is whether the disk is behind.

@@ -30,10 +30,6 @@ use super::{ClientServices, errands, handshake};
 use crate::state::{AwaitedTurn, ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
 use crate::stats::{Growth, Sender};
 
-/// The unwritten output from which a connection's send timeout runs although it waits for memory.
-/// Its client may be stuck in a write, while its unread deliveries hold that very memory.
-const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
-
 /// How often a close that waits for publishes checks them, in milliseconds.
 const CLOSE_POLL_MS: u64 = 20;
 
@@ -129,6 +125,9 @@ impl<P: Protocol> ClientSession<P> {
     /// `waker` is woken when more mail arrives.
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
         self.handle_mail(now, waker);
+        if self.can_send_withheld() {
+            self.report_delivered(now);
+        }
         self.deliver(Taking::ForClient, now);
         if let Some(unparsed) = self.memory.unparsed() {
             self.reserve_memory(unparsed, now, waker);
@@ -548,9 +547,8 @@ impl<P: Protocol> ClientSession<P> {
     /// Returns whether the client has to wait for the broker, as during an alarm. A client with
     /// blocking IO may then be stuck in a write, and cannot be expected to read.
     pub fn waits_for_broker(&self, now: Timestamp) -> bool {
-        let waits_for_memory =
-            self.memory.is_waiting() && self.out.len_in_memory() < PINNING_OUTPUT_BYTES;
-        (waits_for_memory || self.is_held_back(now)) && !self.out.has_too_many_responses()
+        (self.memory.waits_for_others(&self.out) || self.is_held_back(now))
+            && !self.out.has_too_many_responses()
     }
 
     /// Returns a count that grows whenever the client acknowledges, requeues or rejects deliveries.
@@ -568,6 +566,12 @@ impl<P: Protocol> ClientSession<P> {
         self.ready.has_work(&self.services.state, &self.out)
             || self.can_resume_input()
             || self.can_continue(self.now)
+            || self.can_send_withheld()
+    }
+
+    /// Like credit, room in the output releases deliveries only under a lease.
+    fn can_send_withheld(&self) -> bool {
+        self.out.has_room_for_withheld() && self.services.state.may_deliver(self.now)
     }
 
     fn can_resume_input(&self) -> bool {

@@ -8,7 +8,7 @@ use std::task::{Wake, Waker};
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::MemoryBudget;
-use leveret_frontend::{ConnectionState, Peer};
+use leveret_frontend::{ConnectionState, MemoryFile, OutputFile as _, Peer};
 
 use crate::client::{ClientSession, OutputState};
 use crate::node::Node;
@@ -47,7 +47,7 @@ struct Task<P> {
     /// Whether the session wants more bytes before it consumes those.
     needs_more: bool,
     /// The output that a server would have moved to a file.
-    spooled: Vec<u8>,
+    spooled: MemoryFile,
     /// Whether the last run has left unread output in memory.
     has_unread: bool,
     is_woken: Arc<Flag>,
@@ -100,7 +100,7 @@ impl Socket {
             memory,
             pending: Vec::new(),
             needs_more: false,
-            spooled: Vec::new(),
+            spooled: MemoryFile::default(),
             has_unread: false,
             is_woken: Arc::new(Flag(AtomicBool::new(true))),
         };
@@ -203,28 +203,23 @@ impl<P: Protocol> Task<P> {
 
     /// Moves unread output out of a node that is crowded or short of memory.
     fn spool(&mut self, now: Timestamp) {
-        let is_unread = self.session.output().len_in_memory() > 0;
+        let is_unread = self.session.output().holds_memory();
         let mut has_more =
             self.session.is_node_crowded() || is_unread && self.memory.is_exhausted();
         self.has_unread = is_unread && !has_more;
         while has_more {
             let output = self.session.output();
-            while output.len_in_memory() > 0 {
-                let mut slices = [IoSlice::new(&[])];
-                output.chunks(&mut slices);
-                let len = slices[0].len();
-                self.spooled.extend_from_slice(&slices[0]);
-                output.release(len);
-            }
+            self.spooled.append(output).unwrap();
+            output.withheld_mut().store(|| Box::new(MemoryFile::default())).unwrap();
             has_more = self.session.deliver_for_disk(now);
         }
     }
 
     fn write(&mut self, received: &mut Vec<u8>) {
         let output = self.session.output();
-        if !self.spooled.is_empty() {
-            output.advance(self.spooled.len());
-            received.append(&mut self.spooled);
+        if output.released_len() > 0 {
+            received.extend(self.spooled.read(output, usize::MAX).unwrap());
+            output.advance(output.released_len());
             self.is_woken.wake_by_ref();
         }
         while !output.is_empty() {
@@ -261,7 +256,12 @@ impl<P: Protocol> AnyTask for Task<P> {
         self.session.note_idle(buffers.unread.is_empty() && self.pending.is_empty(), now);
         match self.session.output_state(|| now) {
             OutputState::Writable if buffers.is_full => self.spool(now),
-            OutputState::Writable => self.write(&mut buffers.received),
+            OutputState::Writable => {
+                self.write(&mut buffers.received);
+                if self.session.output().holds_memory() {
+                    self.spool(now);
+                }
+            }
             OutputState::Held => return true,
             OutputState::Stale => return false,
         }

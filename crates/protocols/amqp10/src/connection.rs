@@ -408,8 +408,14 @@ impl Control {
                 self.on_confirm(confirm, Some(*why), cx);
                 return Ok(());
             }
-            // The deliveries have marked their links, which the end of this turn flushes.
-            Event::Delivered => return Ok(()),
+            Event::Delivered => {
+                // The deliveries have marked their links, which the end of this turn flushes.
+                if cx.out.has_room_for_withheld() {
+                    cx.out.withheld_mut().end_wait();
+                    self.sessions.mark_starved();
+                }
+                return Ok(());
+            }
             Event::Answer { channel, .. }
             | Event::Cancelled { channel, .. }
             | Event::Reply { channel, .. }

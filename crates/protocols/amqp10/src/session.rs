@@ -497,11 +497,8 @@ impl Amqp10Session {
         }
         let Some(requests) = requests else { return Ok(()) };
         let (pair_handle, pair) = pair.ok_or_else(|| unpaired().ending(Scope::Session))?;
-        let wire = &mut Wire { channel: &mut self.channel, terms: &cx.shared.terms, out: cx.out };
-        while let Some(taken) = requests.responses.pop_front_if(|it| pair.respond(it, wire)) {
-            // Only an idle link takes a response, so it holds no other.
-            cx.shared.held_reply_bytes += pair.held_bytes();
-            cx.shared.held_reply_bytes -= taken.len();
+        while let Some(response) = requests.responses.pop_front_if(|_| pair.takes_response()) {
+            pair.respond(response, &mut self.channel, cx);
         }
         self.marked.extend([handle, pair_handle]);
         Ok(())

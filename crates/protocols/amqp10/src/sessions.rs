@@ -277,8 +277,13 @@ impl Sessions {
     pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
         for session in self.iter_mut() {
             session.check_timeouts(input, cx);
-            session.mark_starved();
         }
+        self.mark_starved();
+    }
+
+    /// Flushes the links that wait for room at the end of this turn.
+    pub(crate) fn mark_starved(&mut self) {
+        self.iter_mut().for_each(Amqp10Session::mark_starved);
         self.mark_all();
     }
 

@@ -669,7 +669,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         if wrote {
             self.session.note_output(now);
         }
-        if self.session.output().is_empty() {
+        if self.session.output().is_empty() && self.session.output().withheld_memory() == 0 {
             self.spool = None;
         } else {
             self.spool_if_due(now);
@@ -690,7 +690,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn spool_if_due(&mut self, now: Timestamp) {
         let spool = self.spool.get_or_insert_default();
         let is_waiting =
-            self.session.output().len_in_memory() == 0 && self.session.has_proxied_deliveries();
+            !self.session.output().holds_memory() && self.session.has_proxied_deliveries();
         let may_be_late = spool.deadline().is_some_and(|at| at <= now);
         let is_crowded = may_be_late && self.session.is_node_crowded();
         let proxied = Proxied { is_waiting, is_crowded };

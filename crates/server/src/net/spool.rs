@@ -1,15 +1,15 @@
 //! [`Spool`]: moves output that a client does not read to a file while others need its memory.
 //!
 //! It works on encoded bytes, so it serves deliveries, returns and direct replies of every
-//! protocol, also those that are half written. The file ends with its last byte or its
-//! connection.
+//! protocol, also those that are half written or wait for flow control. The file ends with its
+//! last byte or its connection.
 
-use std::io::{self, IoSlice};
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use leveret_engine::Timestamp;
-use leveret_frontend::Output;
 use leveret_frontend::memory::{MemoryBudget, MemoryUse};
+use leveret_frontend::{Output, OutputFile};
 use leveret_links::ScratchFile as _;
 
 use crate::scratch::PagedFile;
@@ -42,9 +42,7 @@ pub(super) struct Proxied {
 /// The unread output of one connection.
 #[derive(Default)]
 pub(super) struct Spool {
-    /// It ends with the output's released bytes.
-    file: Option<PagedFile>,
-    file_len: usize,
+    file: Option<SpoolFile>,
     /// A time, and the position up to which the client should have read the output by then.
     expected: Option<(Timestamp, u64)>,
     /// The earliest time for another attempt after a failure.
@@ -60,22 +58,25 @@ impl Spool {
     /// Returns whether to move the output now. Call it whenever some is left unwritten.
     pub(super) fn is_due(
         &mut self,
-        out: &Output,
+        out: &mut Output,
         budget: &MemoryBudget,
         proxied: Proxied,
         now: Timestamp,
     ) -> bool {
         if out.released_len() == 0 {
-            (self.file, self.file_len) = (None, 0);
+            self.file = None;
         }
-        let holds_memory = out.len_in_memory() > 0;
+        let holds_memory = out.holds_memory();
         if !holds_memory && !proxied.is_waiting {
             self.expected = None;
             return false;
         }
         let written = out.total() - out.len() as u64;
         let expected = self.expected.take_if(|(at, _)| *at <= now);
-        let is_late = expected.is_some_and(|(_, position)| written < position);
+        let mut is_late = expected.is_some_and(|(_, position)| written < position);
+        if self.expected.is_none() && out.withheld_memory() > 0 {
+            is_late |= out.withheld_mut().review();
+        }
         let is_awaited = is_late
             && (holds_memory && (budget.is_exhausted() || budget.has_huge()) || proxied.is_crowded);
         let wait_ms = if is_late && !is_awaited { RECHECK_MS } else { UNREAD_MS_MAX };
@@ -90,42 +91,56 @@ impl Spool {
         directory: &Path,
         now: Timestamp,
     ) -> io::Result<()> {
-        self.append(out, directory).inspect_err(|_| self.retry_at = now.plus(RETRY_MS))
-    }
-
-    fn append(&mut self, out: &mut Output, directory: &Path) -> io::Result<()> {
-        let file = match &mut self.file {
-            Some(file) => file,
-            none => none.insert(PagedFile::create(directory)?),
-        };
-        // The file of a client that never catches up would otherwise grow without end.
-        file.discard(self.file_len - out.released_len());
-        self.file_len = out.released_len();
-        file.grow_to(out.len())?;
-        while out.len_in_memory() > 0 {
-            let mut first = [IoSlice::new(&[])];
-            out.chunks(&mut first);
-            file.write_at(self.file_len, &first[0])?;
-            let n = first[0].len();
-            self.file_len += n;
-            out.release(n);
-        }
-        out.free_buffer();
-        Ok(())
+        let create = || SpoolFile { directory: directory.into(), pages: None, len: 0 };
+        let stored = self.file.get_or_insert_with(create).append(out);
+        stored
+            .and_then(|()| out.withheld_mut().store(|| Box::new(create())))
+            .inspect_err(|_| self.retry_at = now.plus(RETRY_MS))
     }
 
     /// Reads the first of the output's released bytes.
     pub(super) fn read(&self, out: &Output, bytes_max: usize) -> io::Result<Vec<u8>> {
         let Some(file) = &self.file else { unreachable!("released bytes are in the file") };
-        file.read(self.file_len - out.released_len(), out.released_len().min(bytes_max))
+        file.read(out, bytes_max)
     }
 }
 
-/// Returns whether output must not wait until it is late. Each connection takes one delivery however
-/// much is unread, and the senders of returns and direct replies do not wait for their reader.
+/// Returns whether output must not wait until it is late. Each connection takes one delivery
+/// however much is unread, and the senders of returns and direct replies do not wait for a reader.
 fn may_overflow(out: &Output, budget: &MemoryBudget) -> bool {
     budget.exceeds_share(MemoryUse::Output, 2)
         || out.unqueued_len() > 0 && budget.has_much_unread_output()
+}
+
+/// A file that ends with the released bytes of an output.
+#[derive(Debug)]
+struct SpoolFile {
+    directory: PathBuf,
+    pages: Option<PagedFile>,
+    len: usize,
+}
+
+impl OutputFile for SpoolFile {
+    fn append(&mut self, out: &mut Output) -> io::Result<()> {
+        let pages = match &mut self.pages {
+            Some(pages) => pages,
+            none => none.insert(PagedFile::create(&self.directory)?),
+        };
+        // The file of a client that never catches up would otherwise grow without end.
+        pages.discard(self.len - out.released_len());
+        self.len = out.released_len();
+        pages.grow_to(out.len())?;
+        out.release_with(|bytes| {
+            pages.write_at(self.len, bytes)?;
+            self.len += bytes.len();
+            Ok(())
+        })
+    }
+
+    fn read(&self, out: &Output, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let Some(pages) = &self.pages else { unreachable!("released bytes are in the file") };
+        pages.read(self.len - out.released_len(), out.released_len().min(bytes_max))
+    }
 }
 
 #[cfg(test)]
@@ -149,7 +164,7 @@ mod tests {
             out.push_shared(body.into());
             spool.store(&mut out, &std::env::temp_dir(), Timestamp(0)).unwrap();
             assert_eq!((out.memory(), out.len()), (0, sent.len() - received.len()));
-            assert!(spool.file_len < 1_000_000);
+            assert!(spool.file.as_ref().unwrap().len < 1_000_000);
             while out.len() > 250_000 {
                 received.extend_from_slice(&spool.read(&out, 70_000).unwrap());
                 out.advance(70_000);
@@ -164,19 +179,19 @@ mod tests {
         let budget = Arc::<MemoryBudget>::default();
         out.push_shared(budget.track(vec![0; BODY_BYTES].into()));
         assert_eq!(
-            [0, 200].map(|ms| spool.is_due(&out, &budget, Proxied::default(), Timestamp(ms))),
+            [0, 200].map(|ms| spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(ms))),
             [false; 2]
         );
         budget.set_limits(MemoryLimits::new(1, 0));
         assert_eq!(
-            [699, 700].map(|ms| spool.is_due(&out, &budget, Proxied::default(), Timestamp(ms))),
+            [699, 700].map(|ms| spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(ms))),
             [false, true]
         );
 
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
         assert_eq!((out.released_len(), budget.used()), (0, BODY_BYTES));
-        assert!(!spool.is_due(&out, &budget, Proxied::default(), Timestamp(900)));
-        assert!(spool.is_due(&out, &budget, Proxied::default(), Timestamp(700 + RETRY_MS)));
+        assert!(!spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(900)));
+        assert!(spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(700 + RETRY_MS)));
     }
 
     #[test]
@@ -187,7 +202,7 @@ mod tests {
         out.buf().extend_from_slice(b"a");
         let is_due_beside = |bytes| {
             let _others = budget.charge(MemoryUse::Output, bytes);
-            spool.is_due(&out, &budget, Proxied::default(), Timestamp(0))
+            spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(0))
         };
         assert_eq!([500, 501].map(is_due_beside), [false, true]);
     }

@@ -24,13 +24,14 @@ const DISK_SHARE: u64 = 4;
 /// The shared file of each directory. It is closed when nothing uses it.
 static POOLS: Mutex<BTreeMap<PathBuf, Weak<Pool>>> = Mutex::new(BTreeMap::new());
 
+#[derive(Debug)]
 struct Pool {
     file: File,
     directory: PathBuf,
     pages: Mutex<Pages>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Pages {
     /// The number of the first page after the last one in use.
     end: u64,
@@ -85,6 +86,7 @@ fn offset_of(page: u64) -> u64 {
 }
 
 /// A temporary file that needs no descriptor of its own. Bytes that were not written are arbitrary.
+#[derive(Debug)]
 pub(crate) struct PagedFile {
     pool: Arc<Pool>,
     pages: VecDeque<u64>,

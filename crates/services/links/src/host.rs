@@ -135,7 +135,7 @@ pub trait Services: Send + Sync {
     /// Creates an empty temporary file.
     ///
     /// # Errors
-    /// Fails if the node has no data directory, or no descriptor for the file.
+    /// Fails if the node has no data directory, or cannot create a file in it.
     fn scratch_file(&self) -> io::Result<Box<dyn ScratchFile>>;
     /// Returns whether the feature level allows [`Self::store_progress`].
     fn stores_progress(&self) -> bool;

@@ -3,7 +3,7 @@
 //! *Invariant:* a flow follows every message that the credit before it covers.
 // spec: 2.6.7 flow control
 
-use leveret_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
+use leveret_amqp10::condition::{INTERNAL_ERROR, MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
 use leveret_frontend::contract::{Broker, Report};
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
@@ -13,7 +13,7 @@ use leveret_model::view::sessions::{LinkState, OutgoingLinkView};
 use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, NewRecord, Record, Timestamp};
 
 use super::feed::{QueueFeed, Sink};
-use super::sender::{Parts, Sender, Wire, stored};
+use super::sender::{Held, Parts, Sender, Wire, stored};
 use super::{Credit, Ending, Identity};
 use crate::channel::Channel;
 use crate::dialect::History;
@@ -179,10 +179,6 @@ impl Outgoing {
         }
     }
 
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.sender.held_bytes()
-    }
-
     /// Returns the time for which the link outlasts the lock of its session.
     pub(super) fn session_grace_ms(&self) -> u64 {
         if self.sender.is_settled { SESSION_GRACE_MS } else { 0 }
@@ -192,14 +188,20 @@ impl Outgoing {
         matches!(self.feed, Feed::Responses)
     }
 
-    /// Sends a management response, unless it lacks credit or an earlier one waits. Returns whether
-    /// it was taken.
-    pub(crate) fn respond(&mut self, message: &[u8], wire: &mut Wire<'_>) -> bool {
-        let is_ready = self.sender.is_idle() && self.sender.credit > 0;
-        if is_ready {
-            self.sender.send(Parts::of_bytes(message), wire);
-        }
-        is_ready
+    /// Returns whether a management response has credit, and no earlier one waits.
+    pub(crate) fn takes_response(&self) -> bool {
+        self.sender.is_idle() && self.sender.credit > 0
+    }
+
+    /// Sends such a response as far as possible.
+    pub(crate) fn respond<B>(
+        &mut self,
+        message: Held,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) {
+        self.sender.hold(message);
+        self.resume(channel, cx);
     }
 
     /// Sends a response of the responder, or holds it until the link has credit.
@@ -232,6 +234,10 @@ impl Outgoing {
             }
         }
         self.resume(channel, cx);
+        if let Some(error) = &self.sender.read_error {
+            let text = format!("cannot read a waiting message from its temporary file: {error}");
+            return Err(Fault::connection(INTERNAL_ERROR, text));
+        }
         if let Some((size, max)) = self.sender.oversize.zip(self.sender.bytes_max) {
             let text = format!("message size {size} is larger than the link's max size {max}");
             return Err(Fault::link(MESSAGE_SIZE_EXCEEDED, text));

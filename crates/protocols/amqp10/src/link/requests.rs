@@ -12,6 +12,7 @@ use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_model::ChannelKey;
 
+use super::sender::Held;
 use crate::channel::Channel;
 use crate::dialect::service_bus::{Request, RequestNode, arrival};
 use crate::dialect::{Completed, Node, Operation, Respond};
@@ -28,7 +29,7 @@ pub(crate) struct Requests {
     waiting: VecDeque<WaitingRequest>,
     running: Option<(Box<Job>, Respond)>,
     /// The responses that their link has not taken.
-    pub(crate) responses: VecDeque<Vec<u8>>,
+    pub(crate) responses: VecDeque<Held>,
 }
 
 struct WaitingRequest {
@@ -59,13 +60,13 @@ impl Requests {
         matches!(self.node, Node::Responder(_))
     }
 
-    fn hold(&mut self, response: Vec<u8>, shared: &mut Shared) {
-        shared.held_reply_bytes += response.len();
-        self.responses.push_back(response);
+    fn hold<B>(&mut self, response: &[u8], cx: &mut Context<'_, B>) {
+        cx.shared.held_reply_bytes += response.len();
+        self.responses.push_back(Held::of_bytes(response, cx.out));
     }
 
     pub(super) fn release(self, shared: &mut Shared) {
-        shared.held_reply_bytes -= self.responses.iter().map(Vec::len).sum::<usize>();
+        shared.held_reply_bytes -= self.responses.iter().map(Held::len).sum::<usize>();
     }
 
     pub(super) fn push<B: Broker>(
@@ -152,7 +153,7 @@ impl Requests {
                 Ok(true) => Ok(complete(job.results.reply, cx)),
                 Err(error) => Err(error),
             };
-            self.hold(respond(result)?, cx.shared);
+            self.hold(&respond(result)?, cx);
         }
     }
 }

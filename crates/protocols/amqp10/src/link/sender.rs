@@ -6,11 +6,11 @@
 //! *Invariant:* a delivery has an id, and has used credit, exactly if its first frame is written.
 
 use std::collections::VecDeque;
+use std::io;
 
-use bytes::Bytes;
 use leveret_amqp10::{Cut, Delivery, Interleaved, Stored};
 use leveret_amqp10_records::stored_form;
-use leveret_frontend::Output;
+use leveret_frontend::{Output, Withheld};
 use leveret_model::{BODY_BY_REFERENCE, Body, Record};
 
 use super::Identity;
@@ -31,6 +31,8 @@ pub(super) struct Sender {
     pub(super) credit: u32,
     /// The size of the message that has exceeded `bytes_max`. Nothing is sent after it.
     pub(super) oversize: Option<usize>,
+    /// Why a held message cannot be read back from its file.
+    pub(super) read_error: Option<io::Error>,
     /// The subscriber's tag of the last pre-settled message that is completely written.
     pub(super) last_settled: Option<u64>,
     /// Whether [`Self::send`] holds even the messages that it could send.
@@ -61,13 +63,15 @@ pub(super) struct Parts<'a> {
     suffix: &'a [u8],
 }
 
+/// An encoded message that waits for credit or for the session window.
 #[derive(Debug)]
-struct Held {
+pub(crate) struct Held {
     tag: Option<u64>,
-    prefix: Vec<u8>,
-    body: Bytes,
-    cuts: Vec<Cut>,
-    suffix: Vec<u8>,
+    len: usize,
+    /// Its unsent bytes are the first of these once the messages before it are sent.
+    bytes: Withheld,
+    /// Whether the next message may share `bytes`. One with a tag can leave out of order.
+    takes_next: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -147,18 +151,19 @@ impl<'a> Parts<'a> {
 }
 
 impl Held {
-    fn new(Parts { tag, prefix, body, cuts, suffix }: Parts<'_>) -> Self {
-        let body = match body {
-            Body::Shared(body) => body.clone(),
-            Body::Inline(body) => Bytes::copy_from_slice(body),
-        };
-        Self { tag, prefix: prefix.to_vec(), body, cuts: cuts.to_vec(), suffix: suffix.to_vec() }
+    /// Holds a message from `offset` on, in `bytes`.
+    fn new(message: &Parts<'_>, offset: usize, bytes: Withheld) -> Self {
+        let len = message.len();
+        bytes.append(|out| message.put(offset, len - offset, out));
+        Self { tag: message.tag, len, bytes, takes_next: message.tag.is_none() }
     }
 
-    fn parts(&self) -> Parts<'_> {
-        let prefix = &self.prefix;
-        let suffix = &self.suffix;
-        Parts { tag: self.tag, prefix, body: Body::Shared(&self.body), cuts: &self.cuts, suffix }
+    pub(super) fn of_bytes(message: &[u8], out: &mut Output) -> Self {
+        Self::new(&Parts::of_bytes(message), 0, out.withheld_mut().add())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
     }
 }
 
@@ -172,6 +177,7 @@ impl Sender {
             delivery_count: 0,
             credit: 0,
             oversize: None,
+            read_error: None,
             last_settled: None,
             holds_all: false,
             held: VecDeque::new(),
@@ -186,7 +192,7 @@ impl Sender {
         self.held.is_empty() && self.unfinished.is_none()
     }
 
-    /// Returns whether a message waits for nothing but the session window.
+    /// Returns whether a message waits for nothing but the session window, or room in the output.
     pub(super) fn waits_for_window(&self) -> bool {
         self.unfinished.is_some() || (!self.held.is_empty() && self.credit > 0)
     }
@@ -208,16 +214,31 @@ impl Sender {
     /// Sends a message as far as possible, and holds the rest.
     #[inline]
     pub(super) fn send(&mut self, message: Parts<'_>, wire: &mut Wire<'_>) {
-        if !self.holds_all && self.is_idle() && self.can_begin(message.len(), wire.channel) {
-            let mut progress = self.begin(message.tag, wire.channel);
-            if !self.put_frames(&message, &mut progress, wire) {
-                self.held_bytes += message.len();
-                self.unfinished = Some(Box::new((Held::new(message), progress)));
-            }
-        } else {
-            self.held_bytes += message.len();
-            self.held.push_back(Held::new(message));
+        let len = message.len();
+        if self.holds_all || !self.is_idle() || !self.can_begin(len, wire.channel) {
+            let last = self.held.back().filter(|last| last.takes_next && message.tag.is_none());
+            let bytes =
+                last.map_or_else(|| wire.out.withheld_mut().add(), |last| last.bytes.clone());
+            return self.hold(Held::new(&message, 0, bytes));
         }
+        let mut progress = self.begin(message.tag, wire.channel);
+        let frame_max = wire.terms.frame_max;
+        let put_frame = |delivery: &Delivery<'_>, offset, out: &mut Output| {
+            let n = delivery.put_head(out.buf(), len - offset, frame_max);
+            message.put(offset, n, out);
+            Some(n)
+        };
+        if !self.put_frames(message.tag, len, &mut progress, wire, put_frame) {
+            let rest = Held::new(&message, progress.offset, wire.out.withheld_mut().add());
+            self.held_bytes += len;
+            self.unfinished = Some(Box::new((rest, progress)));
+        }
+    }
+
+    /// Adds a message for [`Self::resume`].
+    pub(super) fn hold(&mut self, message: Held) {
+        self.held_bytes += message.len;
+        self.held.push_back(message);
     }
 
     /// Sends the held messages as far as possible. Skips those whose tag `is_taken_back`.
@@ -225,16 +246,16 @@ impl Sender {
         loop {
             if let Some(mut unfinished) = self.unfinished.take() {
                 let (message, progress) = &mut *unfinished;
-                if !self.put_frames(&message.parts(), progress, wire) {
+                if !self.put_held_frames(message, progress, wire) {
                     self.unfinished = Some(unfinished);
                     return;
                 }
-                self.held_bytes -= message.parts().len();
+                self.held_bytes -= message.len;
             }
             let Some(next) = self.held.pop_front() else { return };
             if next.tag.is_some_and(&is_taken_back) {
-                self.held_bytes -= next.parts().len();
-            } else if self.can_begin(next.parts().len(), wire.channel) {
+                self.held_bytes -= next.len;
+            } else if self.can_begin(next.len, wire.channel) && next.bytes.fits(wire.out) {
                 let progress = self.begin(next.tag, wire.channel);
                 self.unfinished = Some(Box::new((next, progress)));
             } else {
@@ -246,7 +267,10 @@ impl Sender {
     /// Drops the held messages beyond the first `n_kept`, and returns their tags.
     pub(super) fn shed(&mut self, n_kept: usize) -> impl Iterator<Item = u64> {
         let from = n_kept.min(self.held.len());
-        self.held_bytes -= self.held.range(from..).map(|it| it.parts().len()).sum::<usize>();
+        self.held_bytes -= self.held.range(from..).map(Held::len).sum::<usize>();
+        if let Some(last) = from.checked_sub(1) {
+            self.held[last].takes_next = false;
+        }
         self.held.drain(from..).filter_map(|it| it.tag)
     }
 
@@ -267,16 +291,41 @@ impl Sender {
         Progress { delivery_id: channel.begin_delivery(awaited), delivery_count, offset: 0 }
     }
 
+    fn put_held_frames(
+        &mut self,
+        message: &Held,
+        progress: &mut Progress,
+        wire: &mut Wire<'_>,
+    ) -> bool {
+        let frame_max = wire.terms.frame_max;
+        let mut read_error = None;
+        let put_frame = |delivery: &Delivery<'_>, offset, out: &mut Output| {
+            if !message.bytes.fits(out) {
+                return None;
+            }
+            let rest: usize = message.len - offset;
+            let put_head = |out: &mut Output| delivery.put_head(out.buf(), rest, frame_max);
+            let moved = message.bytes.move_frame(rest.min(frame_max as usize), out, put_head);
+            moved.map_err(|error| read_error = Some(error)).ok()
+        };
+        let is_complete = self.put_frames(message.tag, message.len, progress, wire, put_frame);
+        self.read_error = read_error;
+        is_complete
+    }
+
     /// Writes the frames that the window allows, and returns whether the last is among them.
+    /// `put_frame` writes one from an offset on and returns its payload size, unless it must wait.
     #[inline]
     fn put_frames(
         &mut self,
-        message: &Parts<'_>,
+        subscriber_tag: Option<u64>,
+        len: usize,
         progress: &mut Progress,
         Wire { channel, terms, out }: &mut Wire<'_>,
+        mut put_frame: impl FnMut(&Delivery<'_>, usize, &mut Output) -> Option<usize>,
     ) -> bool {
         let mut tag = TagBuffer::default();
-        let token = self.base_token.plus(message.tag.unwrap_or(0));
+        let token = self.base_token.plus(subscriber_tag.unwrap_or(0));
         let delivery = Delivery {
             channel: channel.number,
             handle: self.handle,
@@ -285,20 +334,19 @@ impl Sender {
             message_format: 0,
             settled: self.is_settled,
         };
-        while progress.offset < message.len() {
-            if channel.window_for(self.handle) == 0 {
+        while progress.offset < len {
+            let has_window = channel.window_for(self.handle) > 0;
+            let put = if has_window { put_frame(&delivery, progress.offset, out) } else { None };
+            let Some(n) = put else {
                 channel.unfinished = Some(self.handle);
                 return false;
-            }
-            let len =
-                delivery.put_head(out.buf(), message.len() - progress.offset, terms.frame_max);
-            message.put(progress.offset, len, out);
-            progress.offset += len;
+            };
+            progress.offset += n;
             channel.note_frame_sent();
         }
         channel.unfinished = None;
         if self.is_settled {
-            self.last_settled = message.tag;
+            self.last_settled = subscriber_tag;
         }
         true
     }
@@ -335,8 +383,7 @@ mod tests {
             outbound.interleave(&stored, &Additions::default());
         assert_eq!(body.as_ptr_range(), owner.as_ptr_range());
 
-        let held = Held::new(Parts { tag: None, prefix, body: Body::Shared(owner), cuts, suffix });
-        let parts = held.parts();
+        let parts = Parts { tag: None, prefix, body: Body::Shared(owner), cuts, suffix };
         for step in [1, 5, 512, parts.len()] {
             let mut out = Output::new();
             for offset in (0..parts.len()).step_by(step) {

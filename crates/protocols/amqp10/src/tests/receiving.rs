@@ -78,6 +78,33 @@ fn message_that_waits_for_the_window_returns_to_its_queue_untouched() {
 }
 
 #[test]
+fn messages_of_two_links_return_whole_from_their_files_when_the_window_opens() {
+    let mut world = World::local(Settings::default());
+    world.open(&Open { max_frame_size: 16_384, ..Open::default() });
+    world.declare("classic", &[]);
+    let bodies =
+        [1, 2].map(|seed| Vec::from_iter((0..120_000_u32).map(|n| (n % 251) as u8 ^ seed)));
+    let bodies = [&bodies[..]; 4].concat();
+    for handle in [1, 2] {
+        world.attach(&receiver(handle, "/queues/q"));
+        world.put(Flow { incoming_window: 4, ..credit(handle, 4) });
+    }
+    world.publish(&bodies);
+    world.put(window(WIDE));
+    let (mut received, mut message) = (Vec::new(), Vec::new());
+    for (_, frame) in world.take_frames() {
+        let Ok((transfer, payload)) = Transfer::decode(&frame) else { continue };
+        message.extend_from_slice(payload);
+        if !transfer.more {
+            received.push(Message::decode(&message).unwrap().body.only_data().unwrap().to_vec());
+            message.clear();
+        }
+    }
+    assert_eq!((received.len(), world.counts()), (8, (0, 8)));
+    assert!(received.iter().all(|body| bodies.contains(body)));
+}
+
+#[test]
 fn message_over_the_links_maximum_stays_in_its_queue() {
     let mut world = with_queue("classic", &[]);
     world.publish([&b"a"[..], &[0; 500], b"c"]);

@@ -49,6 +49,12 @@ impl Fixture {
         Self(Box::pin(Server::start(config)).await.unwrap())
     }
 
+    fn endpoints(&self) -> (Peer, Context) {
+        let address = SocketAddr::from(([127, 0, 0, 1], 5672));
+        let context = Context { node: Arc::clone(self.0.node()), clock: Arc::new(Clock::start()) };
+        (Peer { remote: address, local: address, tls: None }, context)
+    }
+
     /// Connects a client and sends `input`. Returns the client and the broker's task.
     async fn connect<S: Transport>(
         &self,
@@ -56,9 +62,7 @@ impl Fixture {
         input: &[u8],
     ) -> (DuplexStream, JoinHandle<()>) {
         let (mut client, stream) = duplex(PIPE_BYTES);
-        let address = SocketAddr::from(([127, 0, 0, 1], 5672));
-        let peer = Peer { remote: address, local: address, tls: None };
-        let context = Context { node: Arc::clone(self.0.node()), clock: Arc::new(Clock::start()) };
+        let (peer, context) = self.endpoints();
         let task = tokio::spawn(serve(transport(stream), peer, Arc::new(context)));
         client.write_all(input).await.unwrap();
         (client, task)
@@ -94,9 +98,7 @@ async fn buffering_transport_is_flushed() {
 async fn output_waits_outside_a_transport_that_cannot_flush() {
     let broker = Fixture::start("task-unflushed", |_| {}).await;
     let (_client, pipe) = duplex(PIPE_BYTES);
-    let address = SocketAddr::from(([127, 0, 0, 1], 5672));
-    let peer = Peer { remote: address, local: address, tls: None };
-    let context = Context { node: Arc::clone(broker.0.node()), clock: Arc::new(Clock::start()) };
+    let (peer, context) = broker.endpoints();
     let (stream, now) = (BufWriter::new(pipe), context.clock.now());
     let mut task = Task::<Connection, _>::open(stream, &peer, &context, &Span::none(), now);
     for n_left in [0, 1000] {
