@@ -58,6 +58,9 @@ impl Liveness<'_> {
         self.node.cluster_events.publish_due_events(now);
         self.node.auth.admission().review_limits();
         self.node.origin.failover().apply_timeouts(now);
+        if self.node.origin.gate().is_crowded() {
+            self.node.origin.failover().rewind_paused_readers(now);
+        }
         self.node.leader.roll_call().review_roll_calls(now);
         self.node.leader.sweep().run_if_due(now);
         self.node.resume_senders(now);

@@ -396,6 +396,15 @@ impl ProxyConsumer {
         Some((inbox.leader?, inbox.take_window()?))
     }
 
+    /// Returns whether deliveries of a stream wait for its client's credit. Those of other queues
+    /// return to their leader by themselves.
+    pub(crate) fn is_paused_reader(&self) -> bool {
+        let inbox = self.inbox.lock();
+        inbox.announced
+            && inbox.grant.as_ref().is_some_and(|grant| grant.flow().credit == 0)
+            && inbox.deliveries.front().is_some_and(|delivery| delivery.from_stream)
+    }
+
     /// Returns the outstanding flow of a consumer in credit mode.
     pub(crate) fn flow(&self) -> Option<Flow> {
         self.inbox.lock().grant.as_ref().map(|grant| grant.flow())

@@ -170,6 +170,31 @@ impl OriginFailover {
         }
     }
 
+    /// Subscribes the readers of streams again whose deliveries wait for their client's credit.
+    /// That discards those deliveries, which the leader sends once more when the credit comes.
+    pub(crate) fn rewind_paused_readers(&self, now: Timestamp) {
+        // Otherwise a delivery that is in flight could follow the discarded ones.
+        if !self.peers.uses_rosters() {
+            return;
+        }
+        let mut turn = Turn::new(now);
+        for proxy in self.proxies.all() {
+            let _guard = self.proxies.lock_consumers();
+            let route = self.peers.route(proxy.id);
+            let state = proxy.state.lock();
+            let mut paused = Vec::from_iter(
+                state.consumers.values().filter(|it| it.is_paused_reader()).cloned(),
+            );
+            let is_synced = state.followed == Followed::Synced(route);
+            drop(state);
+            if is_synced && matches!(route, Route::There(..)) && !paused.is_empty() {
+                paused.sort_by_key(|consumer| consumer.spec.id);
+                self.attach(proxy.id, route.leads(), paused, &mut turn);
+            }
+        }
+        self.state.finish(&mut turn);
+    }
+
     /// Reports the local consumers to the leader: a roster for a remote leader, or a missed cancel
     /// for the local queue.
     fn report_consumers(&self, proxy: &QueueProxy, route: Route, turn: &mut Turn<'_>) {

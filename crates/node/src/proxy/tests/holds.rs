@@ -1,9 +1,10 @@
 //! Tests that a node stops the deliveries from other nodes while its clients have too many unread.
 
-use leveret_engine::QueueId;
+use leveret_engine::{CREDIT_ARGUMENT, Flow, Probe, QueueId};
+use leveret_frontend::contract::Call;
 use leveret_frontend::memory::MemoryLimits;
 
-use crate::testing::amqp::Amqp;
+use crate::testing::amqp::{Amqp, table};
 use crate::testing::{Client, World, bodies};
 
 const BUDGET_BYTES: usize = 100_000;
@@ -103,6 +104,33 @@ fn consumer_waits_for_an_earlier_one_on_its_channel_that_is_behind() {
     assert_eq!(read(&mut world, &mut reader).len(), 1);
     let rest = Vec::from_iter((0..4).flat_map(|_| read(&mut world, &mut reader)));
     assert_eq!(rest[2..], ["a", "b"]);
+}
+
+#[test]
+fn stream_reader_without_credit_frees_its_deliveries_and_gets_them_later() {
+    let mut world = two_nodes();
+    let queue = world.declare_as(0, "s", table(&[("x-queue-type", "stream".into())]));
+    world.run_for(1_000);
+    let mut reader = Client::new(world.node(1).unwrap(), world.time());
+    let mut spec = reader.spec(0);
+    spec.no_ack = true;
+    spec.arguments.insert(CREDIT_ARGUMENT, true);
+    let consumer = reader.consume(queue, spec);
+    run(&mut world);
+    let flow = |number, credit| Flow { number, credit, probe: Probe::None };
+    reader.request(Call::Flow { queue, consumer, flow: flow(1, 9) });
+    let sent = ["a".to_owned(), "x".repeat(2 * BUDGET_BYTES), "b".to_owned()];
+    publish(&mut world, queue, &sent[0]);
+    let mut received = read(&mut world, &mut reader);
+    sent[1..].iter().for_each(|body| publish(&mut world, queue, body));
+    let is_crowded = |world: &World| world.node(1).unwrap().origin().gate().is_crowded();
+    assert!(is_crowded(&world));
+
+    reader.request(Call::Flow { queue, consumer, flow: flow(2, 0) });
+    world.run_until("the deliveries are discarded", |world| !is_crowded(world));
+    reader.request(Call::Flow { queue, consumer, flow: flow(3, 9) });
+    (0..4).for_each(|_| received.extend(read(&mut world, &mut reader)));
+    assert!(received == sent);
 }
 
 const N_MESSAGES: u8 = 4;
