@@ -2,13 +2,14 @@
 //!
 //! Each node reports only its own values, so the sum over all nodes is the cluster total.
 //!
-//! `node`, `objects`, `flows`, `global`, `cluster`, `replication`, `links` and `leveret` define the
-//! metrics and add them to a [`Scrape`]. It wraps each family in a `collector` and encodes it with
-//! the `prometheus` crate.
+//! `node`, `queues`, `objects`, `flows`, `global`, `cluster`, `replication`, `links` and `leveret`
+//! define the metrics and add them to a [`Scrape`]. It wraps each family in a `collector` and
+//! encodes it with the `prometheus` crate.
 
 mod backlog;
 mod cluster;
 mod collector;
+mod columns;
 mod compat;
 mod definition;
 mod encoding;
@@ -20,6 +21,7 @@ mod memory_budget;
 mod mqtt;
 mod node;
 mod objects;
+mod queues;
 mod replication;
 mod response;
 mod scrape;
@@ -176,6 +178,7 @@ fn render(state: &Management, selection: &Selection, sink: &mut dyn FnMut(&str))
     let mut scrape = Scrape::new(selection.prefix(), sink);
     node::identity(state, selection.endpoint, &mut scrape);
     node::collect(state, selection, &totals, &mut scrape);
+    queues::collect(state, selection, &totals, &mut scrape);
     objects::collect(state, selection, &totals, &mut scrape);
     flows::collect(state, selection, &totals, &mut scrape);
     replication::collect(state, selection, &mut scrape);

@@ -100,9 +100,10 @@ pub(super) fn collect(
         return scrape.object(&CHANNEL_QUEUE_EXCHANGE, &totals.routed);
     }
     if selection.has("queue_exchange_metrics") {
-        let all = state.admin.routed().into_iter().filter(|one| is_selected(selection, one));
+        let routed = state.admin.routed();
+        let all = routed.iter().filter(|one| is_selected(selection, one));
         let all = all.map(|RoutedTotals { vhost, exchange, queue, messages }| {
-            (labels(&[("vhost", &vhost), ("exchange", &exchange), ("queue", &queue)]), messages)
+            (labels(&[("vhost", vhost), ("exchange", exchange), ("queue", queue)]), *messages)
         });
         add_labelled(&QUEUE_EXCHANGE, all, scrape);
     }
@@ -157,12 +158,15 @@ fn is_selected(selection: &Selection, routed: &RoutedTotals) -> bool {
     selection.includes_vhost(&routed.vhost) && selection.includes_queue(&routed.queue)
 }
 
-/// Adds `metrics` with one series per labelled item.
+/// Adds `metrics` with one series per labelled item. The labels are built again for each metric,
+/// because those of all items together can be large.
 fn add_labelled<T>(
     metrics: &[Metric<T>],
-    counted: impl Iterator<Item = (Labels, T)>,
+    counted: impl Iterator<Item = (Labels, T)> + Clone,
     scrape: &mut Scrape<'_>,
 ) {
-    let (labels, counted): (Vec<Labels>, Vec<T>) = counted.unzip();
-    scrape.objects(metrics, &counted, Some(&labels));
+    for metric in metrics {
+        let series = counted.clone().map(|(labels, item)| (labels, metric.value(&item)));
+        scrape.family(metric.kind, metric.name, metric.help, series);
+    }
 }
