@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::series::metrics;
-use leveret_tests::tx;
 use leveret_tests::{
     Client, Login, Management, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause,
     text,
 };
+use leveret_tests::{queue, tx};
 use serde_json::{Value, json};
 
 use self::load::Load;
@@ -398,6 +398,26 @@ fn declares_near_the_limit_are_refused_until_queues_are_deleted() {
     publisher.publish_confirmed(1, &Outgoing::number("work", 2));
     assert_eq!(bind(0).0, 201);
     assert_eq!(import(0).0, 204);
+}
+
+#[test]
+fn pipelined_declares_are_refused_in_time_and_their_queues_can_be_scraped() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let broker = nodes.brokers()[0];
+    let declare = queue::Declare { exclusive: true, nowait: true, ..queue::Declare::default() };
+    let mut clients = [(); 20].map(|()| Client::connect(broker));
+    for n in 0..400_000 {
+        let queue = format!("q{n}").as_str().into();
+        clients[n % 20].send(1, queue::Declare { queue, ..declare.clone() });
+    }
+    assert!(clients[0].closed().text.contains("too close to its memory limit"));
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            let path = "/metrics/detailed?family=queue_coarse_metrics";
+            scope.spawn(|| assert!(metrics(broker, path).contains(r#"queue="q0""#)));
+        }
+    });
+    nodes.check_peaks();
 }
 
 #[test]

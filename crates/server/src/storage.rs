@@ -466,7 +466,6 @@ pub(crate) async fn with_replays<T>(
 )]
 pub(crate) async fn paging(
     node: Arc<Node>,
-    consensus: Arc<RaftConsensus>,
     clock: Arc<Clock>,
     mut config: watch::Receiver<Arc<Config>>,
 ) {
@@ -477,19 +476,36 @@ pub(crate) async fn paging(
             set_memory_limits(&node, &config.borrow(), memory_total);
         }
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
-        let snapshot_bytes = consensus.snapshot_memory_bytes(node.resources().snapshot_bytes_max());
-        let object_limit = budget::object_limit(&config.borrow(), memory_total, snapshot_bytes);
         let watermark = budget::watermark_or_default(&config.borrow(), memory_total);
-        let resident = || resources::resident_bytes().unwrap_or(0);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.resources().limit_histories(watermark, resident(), clock.now());
-        node.resources().limit_objects(object_limit, resident);
+        let resident = resources::resident_bytes().unwrap_or(0);
+        node.resources().limit_histories(watermark, resident, clock.now());
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());
         node.resources().review_huge_turns(clock.now());
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Refuses new objects while they fill the memory. Runs until it is dropped, and apart from
+/// [`paging`], which pauses longest just when many queues are created.
+pub(crate) async fn object_watch(
+    node: Arc<Node>,
+    consensus: Arc<RaftConsensus>,
+    mut config: watch::Receiver<Arc<Config>>,
+) {
+    let mut memory_total = resources::memory_total();
+    loop {
+        if config.has_changed().unwrap_or(false) {
+            memory_total = resources::memory_total();
+        }
+        let current = Arc::clone(&config.borrow_and_update());
+        let snapshot_bytes = consensus.snapshot_memory_bytes(node.resources().snapshot_bytes_max());
+        let limit = budget::object_limit(&current, memory_total, snapshot_bytes);
+        node.resources().limit_objects(limit, || resources::resident_bytes().unwrap_or(0));
+        tokio::time::sleep(BufferSizes::new(&current, memory_total).check_interval()).await;
     }
 }
 

@@ -31,7 +31,7 @@ use crate::net::tls::Acceptors;
 use crate::random::random;
 use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
-use crate::storage::{paging, with_replays};
+use crate::storage::{object_watch, paging, with_replays};
 use axum::Router;
 use leveret_auth::Chain;
 use leveret_auth::oauth2::Keys;
@@ -313,12 +313,8 @@ impl Server {
         self.background.spawn(timers::samples(state.clone(), Arc::clone(node)));
         self.background.spawn(timers::deadlines(Arc::clone(node), Arc::clone(clock)));
         let consensus = Arc::clone(&self.raft.consensus);
-        self.background.spawn(paging(
-            Arc::clone(node),
-            consensus,
-            Arc::clone(clock),
-            config.clone(),
-        ));
+        self.background.spawn(object_watch(Arc::clone(node), consensus, config.clone()));
+        self.background.spawn(paging(Arc::clone(node), Arc::clone(clock), config.clone()));
         self.background.spawn(timers::alarms(
             Arc::clone(node),
             view,
