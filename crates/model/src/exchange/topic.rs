@@ -26,6 +26,10 @@ const ROOT: u32 = 0;
 const STAR: &[u8] = b"*";
 const HASH: &[u8] = b"#";
 
+/// The trie is rebuilt once it has had this many times its nodes, and more than [`SLOTS_KEPT`].
+const SPARSE_FACTOR: usize = 8;
+const SLOTS_KEPT: usize = 256;
+
 /// The bindings of a topic exchange, indexed by pattern.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicIndex {
@@ -107,16 +111,7 @@ impl TopicIndex {
         if !has_wildcard(pattern) {
             return self.exact.add(pattern, target);
         }
-        let mut at = ROOT;
-        for word in split(pattern) {
-            at = match self.child(at, word) {
-                Some(child) => child,
-                None => self.add_child(at, word),
-            };
-        }
-        if let Some(node) = self.nodes.get_mut(at) {
-            node.targets.add(target);
-        }
+        self.targets_of(split(pattern)).add(target);
     }
 
     pub(crate) fn remove(&mut self, pattern: &[u8], target: Target) {
@@ -132,6 +127,43 @@ impl TopicIndex {
         while let Some(parent) = self.prune(at) {
             at = parent;
         }
+        if self.nodes.slots() > SLOTS_KEPT.max(SPARSE_FACTOR * self.nodes.len()) {
+            self.rebuild();
+        }
+    }
+
+    /// Frees the memory of removed nodes, which their slab and the table of edges keep.
+    #[cold]
+    fn rebuild(&mut self) {
+        let exact = std::mem::take(&mut self.exact);
+        let old = std::mem::replace(self, Self { exact, ..Self::default() });
+        for (_, node) in old.nodes.iter().filter(|(_, node)| !node.targets.is_empty()) {
+            let upwards = std::iter::successors(Some(node), |node| old.nodes.get(node.parent));
+            let words = Vec::from_iter(upwards.filter_map(|node| old.word_of(node.step)));
+            *self.targets_of(words.into_iter().rev()) = node.targets.clone();
+        }
+    }
+
+    fn word_of(&self, step: Step) -> Option<&[u8]> {
+        match step {
+            Step::Root => None,
+            Step::Star => Some(STAR),
+            Step::Hash => Some(HASH),
+            Step::Word(number) => Some(self.words.text(number)),
+        }
+    }
+
+    /// Returns the targets of a pattern with wildcards, whose nodes it adds if they are missing.
+    fn targets_of<'a>(&mut self, words: impl Iterator<Item = &'a [u8]>) -> &mut TargetSet {
+        let mut at = ROOT;
+        for word in words {
+            at = match self.child(at, word) {
+                Some(child) => child,
+                None => self.add_child(at, word),
+            };
+        }
+        let Some(node) = self.nodes.get_mut(at) else { unreachable!("an edge leads to a node") };
+        &mut node.targets
     }
 
     fn child(&self, at: u32, word: &[u8]) -> Option<u32> {

@@ -166,3 +166,19 @@ proptest! {
         prop_assert!(index.edges.is_empty());
     }
 }
+
+#[test]
+fn trie_shrinks_after_its_patterns_are_removed_and_keeps_the_others() {
+    let mut index = TopicIndex::default();
+    let kept = ["a.b", "#.b", "a.*", "1.a.#.c"];
+    let removed = Vec::from_iter((0..1000).map(|n| format!("{n}.a.a.a.*")));
+    for (slot, pattern) in (0..).zip(removed.iter().map(String::as_str).chain(kept)) {
+        index.add(&pattern.as_bytes().into(), Target::queue(slot));
+    }
+    for (slot, pattern) in (0..).zip(&removed) {
+        index.remove(pattern.as_bytes(), Target::queue(slot));
+    }
+    assert!(index.nodes.slots() <= SLOTS_KEPT && index.edges.capacity() <= 2 * SLOTS_KEPT);
+    assert_eq!(routed(&index, "a.b"), [1000, 1001, 1002]);
+    assert_eq!(routed(&index, "1.a.a.a.c"), [1003]);
+}

@@ -37,6 +37,14 @@ impl Words {
         self.numbers.get(word).copied()
     }
 
+    /// Returns the word with this number, which a pattern uses.
+    pub(super) fn text(&self, number: u32) -> &[u8] {
+        let Some(word) = self.words.get(number) else {
+            unreachable!("word {number} is not in use")
+        };
+        &word.text
+    }
+
     /// Adds a reference to a word and returns its number.
     pub(super) fn take(&mut self, text: &[u8]) -> u32 {
         if let Some(number) = self.number(text)
