@@ -192,7 +192,7 @@ impl Parked {
         freed + parked.due_ahead.shrink_by(bytes.saturating_sub(freed))
     }
 
-    /// Limits the memory of the messages that are read ahead.
+    /// Limits the memory of the messages that are read ahead, and of the letters that wait.
     pub(in crate::queue) fn set_memory_limit(&mut self, bytes: usize) {
         if let Some(parked) = &mut self.0 {
             parked.memory_limit = Some(bytes);

@@ -219,6 +219,21 @@ fn other_targets_wait_at_the_limit_of_held_messages() {
 }
 
 #[test]
+fn other_targets_wait_earlier_on_a_node_with_little_memory() {
+    for (memory_limit, n_passing) in [(100_000, 0), (1_000_000, 1)] {
+        let mut exchange =
+            Exchange::new(|number| vec![if number < 10_000 { LOCAL } else { HEALTHY }]);
+        exchange.publish(0..10_001, 8, |_| 1);
+        exchange.bench.queue.log_mut().set_memory_limits(memory_limit, u64::MAX);
+        exchange.pass(10);
+        assert_eq!(exchange.healthy.len(), n_passing);
+        exchange.local_room = usize::MAX;
+        exchange.pass(DEAD_LETTER_RETRY_MS);
+        assert_eq!((exchange.local.len(), exchange.healthy), (10_000, vec![10_000]));
+    }
+}
+
+#[test]
 fn backlog_is_released_in_steps() {
     let mut exchange = Exchange::new(|_| vec![HEALTHY]);
     exchange.publish(0..DEAD_LETTER_STEP_MESSAGES + 5, 8, |_| 1);

@@ -23,6 +23,14 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+/// The memory of a letter, and of its place in each lane that holds it.
+const LETTER_BYTES: usize = 112;
+const HELD_BYTES: usize = 32;
+
+/// How many times the memory limit of the node's queues the letters of one queue may take. With the
+/// default settings, more would raise the memory alarm.
+const MEMORY_FACTOR: usize = 3;
+
 /// The letters of a queue that were handed out and are not finished.
 #[derive(Debug, Default)]
 pub(super) struct Letters {
@@ -41,6 +49,8 @@ pub(super) struct Letters {
     /// The hand-outs since the last tick.
     n_in_step: u64,
     lanes: BTreeMap<QueueId, Lane>,
+    /// The sum of their held letters.
+    n_held: usize,
     /// The lanes that may send a held letter now.
     ready: BTreeSet<QueueId>,
     /// The ends of the lanes' pauses.
@@ -190,7 +200,13 @@ impl Letters {
     }
 
     /// Returns the room for new letters, if any. The last letter may exceed the bytes.
-    pub(super) fn room(&self) -> Option<Amount> {
+    /// `memory_limit` is that of the node's queues, in bytes.
+    pub(super) fn room(&self, memory_limit: Option<usize>) -> Option<Amount> {
+        let memory = self.by_position.len() * LETTER_BYTES + self.n_held * HELD_BYTES;
+        let is_beyond_window = self.by_position.len() as u64 >= DEAD_LETTERS_SENT_MAX;
+        if is_beyond_window && memory_limit.is_some_and(|limit| memory / MEMORY_FACTOR >= limit) {
+            return None;
+        }
         let n_free = LETTERS_HELD_MAX.saturating_sub(self.by_position.len() as u64);
         if n_free == 0 || self.is_step_full() {
             return None;
@@ -223,6 +239,7 @@ impl Letters {
                 return Some((id, *first.get()));
             }
             first.remove();
+            self.n_held -= 1;
             self.update_lane(id);
         }
         None
@@ -232,8 +249,9 @@ impl Letters {
     pub(super) fn hand_out_held(&mut self, id: QueueId) {
         if let Some(lane) = self.lanes.get_mut(&id)
             && let Some((_, position)) = lane.held.pop_first()
-            && let Some(letter) = self.by_position.get(&position)
         {
+            self.n_held -= 1;
+            let letter = &self.by_position[&position];
             lane.add_sent(position, letter);
             lane.n_routing += 1;
             self.push_hand_out(position, Some(id));
@@ -379,6 +397,7 @@ impl Letters {
             lane.add_sent(position, letter);
         } else {
             lane.held.insert(letter.rank, position);
+            self.n_held += 1;
             letter.leave(&mut self.window);
             self.update_lane(target.queue);
         }
@@ -400,6 +419,7 @@ impl Letters {
         lane.remove_sent(position);
         if target.is_some() {
             lane.held.insert(rank, position);
+            self.n_held += 1;
             self.set_aside(position);
         } else if let Some(letter) = self.by_position.get_mut(&position) {
             letter.n_lanes -= 1;
@@ -440,6 +460,7 @@ impl Letters {
             {
                 lane.n_routing -= 1;
                 lane.held.insert(rank, position);
+                self.n_held += 1;
             }
             self.update_lane(id);
             return false;
@@ -490,6 +511,7 @@ impl Letters {
             (Some(letter), LetterAnswer::Refused) => {
                 letter.leave(&mut self.window);
                 lane.held.insert(rank, position);
+                self.n_held += 1;
                 if !lane.is_paused {
                     self.resumes.insert((now.plus(lane.pause()), id));
                 }

@@ -200,7 +200,7 @@ impl LetterSource<'_> {
         fx: &mut Effects,
     ) {
         let mut at = 0;
-        while let Some(room) = parked.letters.room()
+        while let Some(room) = parked.letters.room(parked.memory_limit)
             && let Some(dead_letters) = parked.dead_letters.get_mut(at)
         {
             let priority = dead_letters.priority;
@@ -240,7 +240,7 @@ impl LetterSource<'_> {
     }
 
     fn send_due(&mut self, parked: &mut ParkedState, fx: &mut Effects) {
-        while parked.letters.room().is_some()
+        while parked.letters.room(parked.memory_limit).is_some()
             && let Some(&(_, position)) = parked.due.first().filter(|it| it.0 < parked.due_before)
             && let Some(level) = self.messages.level(position.level())
             && position.index() < level.visible()
