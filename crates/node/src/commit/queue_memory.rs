@@ -39,6 +39,10 @@ const READ_SHARE: usize = 4;
 /// The divisor of the memory budget that gives what the queues may keep while it is exhausted.
 const RESTING_SHARE: usize = 4;
 
+/// The memory of an unacknowledged message whose neighbours in its queue went to other consumers.
+/// While those could exceed half of the queues' limit, consumers get runs instead.
+const INTERLEAVED_BYTES: usize = 128;
+
 /// Holds the memory of all queues to a limit.
 pub(crate) struct QueueMemory {
     state: Arc<NodeState>,
@@ -56,6 +60,8 @@ pub(crate) struct QueueMemory {
     n_fruitless_checks: AtomicUsize,
     /// Whether the last memory check has found too much, and so has requested paging.
     had_excess: AtomicBool,
+    /// Whether the last memory check has found too many interleaved messages.
+    assigns_in_runs: AtomicBool,
 }
 
 impl QueueMemory {
@@ -74,6 +80,7 @@ impl QueueMemory {
             n_short_checks: AtomicUsize::default(),
             n_fruitless_checks: AtomicUsize::default(),
             had_excess: AtomicBool::default(),
+            assigns_in_runs: AtomicBool::default(),
         })
     }
 
@@ -94,8 +101,10 @@ impl QueueMemory {
     /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
     /// the retirement of settled records.
     pub(crate) fn check(&self, limit: usize) {
-        let Usage { memory_bytes: used, large_bytes, n_obsolete_chunks: garbage } =
+        let Usage { memory_bytes: used, large_bytes, n_obsolete_chunks: garbage, n_interleaved } =
             self.measure(limit);
+        self.assigns_in_runs
+            .store(n_interleaved > limit / 2 / INTERLEAVED_BYTES, Ordering::Relaxed);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
             self.n_checks.store(0, Ordering::Relaxed);
             self.state.journal().request_sweep();
@@ -239,6 +248,7 @@ impl QueueMemory {
             };
             let mut queue = cell.queue.lock();
             queue.log_mut().set_memory_limits(limit, Limits::get().letter_bytes_min);
+            queue.assign_in_runs(self.assigns_in_runs.load(Ordering::Relaxed));
             let mut memory_bytes = queue.memory();
             let mut has_shared = false;
             // The states and the index of sessions, or the references of a stream, which paging
@@ -262,7 +272,10 @@ impl QueueMemory {
                 // Its share depends on the other queues.
                 queues.usage().note_changed(&cell);
             }
+            let counts = queue.counts();
+            let takes_turns = counts.consumers > 1 && !queue.is_stream();
             let usage = Usage {
+                n_interleaved: if takes_turns { counts.unacked as usize } else { 0 },
                 memory_bytes,
                 large_bytes,
                 n_obsolete_chunks: queue.log().n_obsolete_chunks(),

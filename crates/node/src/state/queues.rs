@@ -375,6 +375,8 @@ pub(crate) struct Usage {
     /// The part of that in bodies which the memory budget counts.
     pub(crate) large_bytes: usize,
     pub(crate) n_obsolete_chunks: usize,
+    /// The unacknowledged messages of a queue whose consumers take turns.
+    pub(crate) n_interleaved: usize,
 }
 
 /// The last measurement of each queue, and the queues that need a new one.
@@ -425,6 +427,7 @@ impl UsageLedger {
             let before = before.unwrap_or_default();
             total.memory_bytes = total.memory_bytes - before.memory_bytes + usage.memory_bytes;
             total.large_bytes = total.large_bytes - before.large_bytes + usage.large_bytes;
+            total.n_interleaved = total.n_interleaved - before.n_interleaved + usage.n_interleaved;
             total.n_obsolete_chunks =
                 total.n_obsolete_chunks - before.n_obsolete_chunks + usage.n_obsolete_chunks;
         }

@@ -101,6 +101,14 @@ impl Queue {
 
 #[doc(hidden)]
 impl Queue {
+    /// Sets whether consumers with many unacknowledged messages get consecutive ones instead of
+    /// taking strict turns. A connection keeps one record for each run of consecutive messages.
+    pub fn assign_in_runs(&mut self, in_runs: bool) {
+        if let Some(consumers) = self.delivery.consumers_mut() {
+            consumers.assigns_in_runs = in_runs;
+        }
+    }
+
     /// Takes the assigned messages back from the consumers that have asked for none since the
     /// previous call, so that paging can evict them. Such a consumer is served again when it asks.
     ///

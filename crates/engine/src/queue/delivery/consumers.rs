@@ -69,6 +69,8 @@ pub(in crate::queue) struct Consumers {
     /// once it has settled all of its own.
     is_yielding: bool,
     exclusive: bool,
+    /// See [`Queue::assign_in_runs`](crate::Queue::assign_in_runs).
+    pub(in crate::queue) assigns_in_runs: bool,
     /// Whether any channel ever had more than one of these consumers.
     share_channels: bool,
     /// The number of consumers that are not cancelled.

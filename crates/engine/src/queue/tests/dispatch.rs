@@ -36,6 +36,21 @@ fn consumers_are_served_round_robin() {
 }
 
 #[test]
+fn consumers_with_many_unacknowledged_messages_get_runs_within_their_prefetch_if_asked() {
+    let mut bench = plain();
+    consume(&mut bench, 1, 0, 0);
+    consume(&mut bench, 2, 52, 0);
+    bench.publish(1..97);
+    assert_eq!([1, 2].map(|id| bench.take_numbers(id).len()), [48, 48]);
+    consume(&mut bench, 3, 0, 0);
+    bench.queue.assign_in_runs(true);
+    bench.publish(101..113);
+    assert_eq!(bench.take_numbers(1), [101, 102, 103, 108, 109, 110]);
+    assert_eq!(bench.take_numbers(2), [104, 105, 106, 111]);
+    assert_eq!(bench.take_numbers(3), [107, 112]);
+}
+
+#[test]
 fn full_consumer_is_skipped_and_rejoins_at_the_back() {
     let mut bench = plain();
     consume(&mut bench, 1, 1, 0);

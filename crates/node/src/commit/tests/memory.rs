@@ -13,6 +13,7 @@ use leveret_store::MessageStore;
 
 use super::{Bench, NOW, declaration, drained, record};
 use crate::state::Turn;
+use crate::testing::Client;
 
 /// Returns numbered bodies of `len` bytes.
 fn bodies(numbers: std::ops::Range<u32>, len: usize) -> impl Iterator<Item = Vec<u8>> {
@@ -57,6 +58,25 @@ fn write_backlog_limit_throttles_publishers_and_bounds_a_paging_step() {
     bench.write(bench.seal().expect("paging was requested"));
     assert_eq!(bench.main.queue.lock().paged_out().0, 32);
     assert_eq!(drained(&bench), (0..64).collect::<Vec<_>>());
+}
+
+#[test]
+fn consumers_get_runs_only_while_their_unacknowledged_messages_are_too_many() {
+    for (limit, is_interleaved) in [(1 << 20, true), (100_000, false)] {
+        let bench = Bench::new();
+        let mut clients = [(); 2].map(|()| Client::new(&bench.node, NOW));
+        for client in &mut clients {
+            let spec = client.spec(0);
+            client.consume(bench.main.id, spec);
+        }
+        let mut n_runs = 0;
+        for _ in 0..3 {
+            bench.publish(bodies(0..1000, 4), false);
+            n_runs = clients.iter_mut().map(|client| client.take().len()).sum();
+            bench.node.limit_memory(limit);
+        }
+        assert_eq!(n_runs > 100, is_interleaved, "{n_runs}");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Assigns ready messages to consumers. Hot path.
 //!
 //! A sole consumer gets whole runs of a block. Several consumers of equal priority get one message
-//! each, round-robin.
+//! each, round-robin, or longer runs while the node cannot keep a record per message.
 
 use crate::ids::{Seq, SeqRange};
 use crate::queue::delivery::consumers::{Consumer, Consumers};
@@ -17,6 +17,10 @@ use std::ops::Range;
 
 /// The number of messages checked for expiry before each round-robin pass.
 pub(in crate::queue) const SCAN: u32 = 256;
+
+/// The divisor of a consumer's unacknowledged messages that gives the length of such a run. One
+/// that keeps up still gets single messages.
+const RUN_SHARE: u32 = 16;
 
 /// The leading messages of a run that consumers have accepted. They are still ready.
 pub(in crate::queue) struct Assignment {
@@ -90,18 +94,27 @@ pub(in crate::queue) fn in_turn(
     let mut with_ack = Amount::default();
     let mut without = Amount::default();
     let mut n = 0;
+    let in_runs = consumers.assigns_in_runs;
     while n < piece.n && consumers.several_in_turn() {
-        let bytes = piece.block.body_bytes(piece.first + n..piece.first + n + 1);
+        let first = piece.first + n;
         let seq = Seq::new(level.priority, piece.start + u64::from(n));
         consumers.serve_next(|consumer| {
-            if consumer.take_credit(1) == 0 {
+            let mut wanted = 1;
+            if in_runs {
+                let most =
+                    (consumer.unacked() / RUN_SHARE).clamp(1, piece.n - n).min(consumer.room());
+                wanted = piece.block.fill(first..first + most, consumer.byte_room());
+            }
+            let taken = consumer.take_credit(wanted);
+            if taken == 0 {
                 return true;
             }
-            consumer.assign(seq, 1, bytes, fx);
+            let bytes = piece.block.body_bytes(first..first + taken);
+            consumer.assign(seq, taken, bytes, fx);
             let sum = if consumer.spec.no_ack { &mut without } else { &mut with_ack };
-            *sum += Amount { n: 1, bytes };
-            n += 1;
-            false
+            *sum += Amount { n: taken.into(), bytes };
+            n += taken;
+            taken < wanted
         });
     }
     Assignment::new(Seq::new(level.priority, piece.start), with_ack, without)
