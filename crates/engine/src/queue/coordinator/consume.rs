@@ -101,8 +101,8 @@ impl Queue {
 
 #[doc(hidden)]
 impl Queue {
-    /// Sets whether consumers with many unacknowledged messages get consecutive ones instead of
-    /// taking strict turns. A connection keeps one record for each run of consecutive messages.
+    /// Sets whether each turn of a consumer is a run of messages while the queue has many that are
+    /// unacknowledged. A connection keeps one record for each run.
     pub fn assign_in_runs(&mut self, in_runs: bool) {
         if let Some(consumers) = self.delivery.consumers_mut() {
             consumers.assigns_in_runs = in_runs;

@@ -36,18 +36,18 @@ fn consumers_are_served_round_robin() {
 }
 
 #[test]
-fn consumers_with_many_unacknowledged_messages_get_runs_within_their_prefetch_if_asked() {
+fn all_consumers_get_equal_runs_within_their_prefetch_if_asked() {
     let mut bench = plain();
     consume(&mut bench, 1, 0, 0);
-    consume(&mut bench, 2, 52, 0);
+    consume(&mut bench, 2, 51, 0);
     bench.publish(1..97);
     assert_eq!([1, 2].map(|id| bench.take_numbers(id).len()), [48, 48]);
     consume(&mut bench, 3, 0, 0);
     bench.queue.assign_in_runs(true);
-    bench.publish(101..113);
-    assert_eq!(bench.take_numbers(1), [101, 102, 103, 108, 109, 110]);
-    assert_eq!(bench.take_numbers(2), [104, 105, 106, 111]);
-    assert_eq!(bench.take_numbers(3), [107, 112]);
+    bench.publish(101..112);
+    assert_eq!(bench.take_numbers(1), [101, 102, 107, 108]);
+    assert_eq!(bench.take_numbers(2), [103, 104, 109]);
+    assert_eq!(bench.take_numbers(3), [105, 106, 110, 111]);
 }
 
 #[test]

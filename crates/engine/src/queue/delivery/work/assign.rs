@@ -18,9 +18,9 @@ use std::ops::Range;
 /// The number of messages checked for expiry before each round-robin pass.
 pub(in crate::queue) const SCAN: u32 = 256;
 
-/// The divisor of a consumer's unacknowledged messages that gives the length of such a run. One
-/// that keeps up still gets single messages.
-const RUN_SHARE: u32 = 16;
+/// The divisor of the average consumer's unacknowledged messages that gives the length of such a
+/// run. It is the same for all, so that a consumer which hoards messages gets no more than others.
+const RUN_SHARE: u64 = 16;
 
 /// The leading messages of a run that consumers have accepted. They are still ready.
 pub(in crate::queue) struct Assignment {
@@ -82,27 +82,35 @@ pub(in crate::queue) fn to_one(
     Assignment::new(first, unacked, in_flight)
 }
 
+/// Returns the most messages of one turn, in a queue with `n_unacked` messages.
+#[inline]
+pub(in crate::queue) fn turn_length(consumers: &Consumers, n_unacked: u64) -> u32 {
+    if !consumers.assigns_in_runs {
+        return 1;
+    }
+    (n_unacked / u64::from(consumers.len().max(1)) / RUN_SHARE).clamp(1, SCAN.into()) as u32
+}
+
 /// Assigns a run round-robin, until it is used up or only one consumer remains in turn.
 #[inline]
 pub(in crate::queue) fn in_turn(
     consumers: &mut Consumers,
     level: &Level,
     range: Range<u64>,
+    turn_length: u32,
     fx: &mut Effects,
 ) -> Option<Assignment> {
     let piece = level.piece(range)?;
     let mut with_ack = Amount::default();
     let mut without = Amount::default();
     let mut n = 0;
-    let in_runs = consumers.assigns_in_runs;
     while n < piece.n && consumers.several_in_turn() {
         let first = piece.first + n;
         let seq = Seq::new(level.priority, piece.start + u64::from(n));
         consumers.serve_next(|consumer| {
             let mut wanted = 1;
-            if in_runs {
-                let most =
-                    (consumer.unacked() / RUN_SHARE).clamp(1, piece.n - n).min(consumer.room());
+            if turn_length > 1 {
+                let most = turn_length.min(piece.n - n).min(consumer.room());
                 wanted = piece.block.fill(first..first + most, consumer.byte_room());
             }
             let taken = consumer.take_credit(wanted);

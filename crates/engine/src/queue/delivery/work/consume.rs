@@ -240,7 +240,8 @@ impl WorkDelivery {
             let assignment = if alone.is_some() {
                 assign::to_sole(consumers, &log.messages[at], range, fx)
             } else {
-                assign::in_turn(consumers, &log.messages[at], range, fx)
+                let turn_length = assign::turn_length(consumers, log.messages.unacked().n);
+                assign::in_turn(consumers, &log.messages[at], range, turn_length, fx)
             };
             if let Some(Assignment { range, taker }) = assignment {
                 log.transition(range, Transition::Outstanding(taker), &mut self.backlog);
