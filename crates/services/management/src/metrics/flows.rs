@@ -100,9 +100,9 @@ pub(super) fn collect(
         return scrape.object(&CHANNEL_QUEUE_EXCHANGE, &totals.routed);
     }
     if selection.has("queue_exchange_metrics") {
-        let routed = state.admin.routed();
-        let all = routed.iter().filter(|one| is_selected(selection, one));
-        let all = all.map(|RoutedTotals { vhost, exchange, queue, messages }| {
+        let mut all = state.admin.routed();
+        all.retain(|one| is_selected(selection, one));
+        let all = all.iter().map(|RoutedTotals { vhost, exchange, queue, messages }| {
             (labels(&[("vhost", vhost), ("exchange", exchange), ("queue", queue)]), *messages)
         });
         add_labelled(&QUEUE_EXCHANGE, all, scrape);
@@ -118,9 +118,13 @@ fn channels(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) 
     if ![to_exchanges, from_queues, routed].contains(&true) {
         return;
     }
-    let channels = state.admin.channel_flows();
-    let channels = channels.iter().filter(|channel| selection.includes_vhost(&channel.vhost));
-    let channels = channels.map(|channel| (channel_name(channel.key), channel));
+    let mut channels = state.admin.channel_flows();
+    channels.retain(|channel| selection.includes_vhost(&channel.vhost));
+    for channel in &mut channels {
+        channel.queues.retain(|(queue, _)| from_queues && selection.includes_queue(queue));
+        channel.routed.retain(|one| routed && is_selected(selection, one));
+    }
+    let channels = channels.iter().map(|channel| (channel_name(channel.key), channel));
     let channels: Vec<(String, &ChannelFlows)> = channels.collect();
     if to_exchanges {
         let all = channels.iter().flat_map(|(name, channel)| {
@@ -133,8 +137,7 @@ fn channels(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) 
     }
     if from_queues {
         let all = channels.iter().flat_map(|(name, channel)| {
-            let queues = channel.queues.iter().filter(|(queue, _)| selection.includes_queue(queue));
-            queues.map(move |(queue, counted)| {
+            channel.queues.iter().map(move |(queue, counted)| {
                 let queue = ("queue", &**queue);
                 (labels(&[("channel", name), ("vhost", &channel.vhost), queue]), *counted)
             })
@@ -143,8 +146,7 @@ fn channels(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) 
     }
     if routed {
         let all = channels.iter().flat_map(|(name, channel)| {
-            let routed = channel.routed.iter().filter(|one| is_selected(selection, one));
-            routed.map(move |RoutedTotals { vhost, exchange, queue, messages }| {
+            channel.routed.iter().map(move |RoutedTotals { vhost, exchange, queue, messages }| {
                 let queue = [("queue_vhost", &**vhost), ("queue", queue)];
                 let exchange = [("exchange_vhost", &**vhost), ("exchange", exchange)];
                 (labels(&[&[("channel", &**name)], &queue[..], &exchange].concat()), *messages)
