@@ -136,11 +136,15 @@ impl TopicIndex {
     #[cold]
     fn rebuild(&mut self) {
         let exact = std::mem::take(&mut self.exact);
-        let old = std::mem::replace(self, Self { exact, ..Self::default() });
-        for (_, node) in old.nodes.iter().filter(|(_, node)| !node.targets.is_empty()) {
-            let upwards = std::iter::successors(Some(node), |node| old.nodes.get(node.parent));
+        let mut old = std::mem::replace(self, Self { exact, ..Self::default() });
+        for at in 0..old.nodes.slots() as u32 {
+            let node = old.nodes.get_mut(at).filter(|node| !node.targets.is_empty());
+            let Some(targets) = node.map(|node| std::mem::take(&mut node.targets)) else {
+                continue;
+            };
+            let upwards = std::iter::successors(old.nodes.get(at), |it| old.nodes.get(it.parent));
             let words = Vec::from_iter(upwards.filter_map(|node| old.word_of(node.step)));
-            *self.targets_of(words.into_iter().rev()) = node.targets.clone();
+            *self.targets_of(words.into_iter().rev()) = targets;
         }
     }
 
