@@ -135,7 +135,7 @@ pub use internal::LocalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
-pub use output::withheld::{MemoryFile, OutputFile, Withheld, WithheldSet};
+pub use output::withheld::{OutputFile, Withheld, WithheldSet};
 #[doc(hidden)]
 pub use protocol::Container;
 #[doc(hidden)]

@@ -20,8 +20,8 @@ use std::ops::Range;
 use self::withheld::WithheldSet;
 use crate::limits::RESPONSE_BYTES_MAX;
 
-/// The largest frame buffer that is reused. Only a burst of direct replies
-/// or returns exceeds it, and its memory must not stay with the connection.
+/// The largest frame buffer that is reused. Only a burst of direct replies or returns exceeds it,
+/// and its memory must not stay with the connection.
 const REUSED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes waiting to be written to one socket.
@@ -128,6 +128,14 @@ impl Output {
         self.shared_bytes += bytes.len();
         self.total_shared += bytes.len() as u64;
         self.shared.push_back(SharedPart { position: self.position(), bytes, small_bytes });
+    }
+
+    /// Replaces the small bodies by copies. Each may be a slice that keeps a whole chunk in memory.
+    #[doc(hidden)]
+    pub fn copy_small_bodies(&mut self) {
+        for part in self.shared.iter_mut().filter(|part| part.small_bytes > 0) {
+            part.bytes = Bytes::copy_from_slice(&part.bytes);
+        }
     }
 
     /// Counts bytes that a protocol without a wire format holds for its client, so that the same
@@ -345,7 +353,8 @@ impl Output {
                 if step < BODY_BY_REFERENCE {
                     other.tail.extend_from_slice(&bytes[..step]);
                 } else {
-                    other.push_reference(bytes.slice(..step), *small_bytes);
+                    let kept = if step == bytes.len() { usize::MAX } else { step };
+                    other.push_reference(bytes.slice(..step), kept.min(*small_bytes));
                 }
             }
             self.remove(step);

@@ -2,6 +2,7 @@
 //! defer its answers to exercise asynchronous paths.
 
 mod driver;
+mod file;
 mod locks;
 mod renamed;
 
@@ -35,6 +36,8 @@ use crate::subscriber::DetachedLocks;
 
 #[doc(hidden)]
 pub use driver::{Driver, Socket, loopback_peer};
+#[doc(hidden)]
+pub use file::MemoryFile;
 
 /// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };

@@ -62,7 +62,8 @@ pub enum Event {
         notice: ConsumerNotice,
     },
     /// Directly follows each pass of deliveries to a connection that has sent a [`Call::Flow`],
-    /// so that it can grant more credit before it hears of a drain.
+    /// so that it can grant more credit before it hears of a drain. It also tells that the output
+    /// has room again for messages that have waited in a file.
     Delivered,
     /// Takes the place of an [`Event::Settled`] for messages that their queue does not hold.
     Unstored {

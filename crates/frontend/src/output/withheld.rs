@@ -63,6 +63,13 @@ impl Withheld {
         backlog.recount();
     }
 
+    /// Drops its first `n` bytes.
+    pub fn skip(&self, n: usize) {
+        let mut backlog = self.0.lock();
+        backlog.bytes.advance(n);
+        backlog.recount();
+    }
+
     /// Returns whether its next bytes may enter `out` now. Those in a file wait until the client
     /// has read enough, which [`Output::has_room_for_withheld`] then tells.
     pub fn fits(&self, out: &mut Output) -> bool {
@@ -169,29 +176,11 @@ impl WithheldSet {
     }
 }
 
-/// An [`OutputFile`] in memory, for tests.
-#[derive(Debug, Default)]
-pub struct MemoryFile(Vec<u8>);
-
-impl OutputFile for MemoryFile {
-    fn append(&mut self, out: &mut Output) -> io::Result<()> {
-        self.0.drain(..self.0.len() - out.released_len());
-        out.release_with(|bytes| {
-            self.0.extend_from_slice(bytes);
-            Ok(())
-        })
-    }
-
-    fn read(&self, out: &Output, bytes_max: usize) -> io::Result<Vec<u8>> {
-        let released = &self.0[self.0.len() - out.released_len()..];
-        Ok(released[..released.len().min(bytes_max)].to_vec())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::memory::MemoryBudget;
+    use crate::testing::MemoryFile;
 
     fn store(out: &mut Output) {
         out.withheld_mut().store(|| Box::new(MemoryFile::default())).unwrap();
@@ -217,12 +206,15 @@ mod tests {
         store(&mut out);
         assert_eq!((out.memory(), budget.used()), (0, 0));
         append();
-        for n in [2, 49_000, 1_010, 9_000, 40_996] {
+        withheld.skip(2);
+        for n in [49_000, 1_010, 9_000, 40_996] {
             take(&withheld, n, &mut out);
         }
         let mut file = MemoryFile::default();
         file.append(&mut out).unwrap();
-        assert!(file.0 == [b"head", &body[..]].concat().repeat(2));
+        assert!(
+            file.read(&out, usize::MAX).unwrap() == [b"head", &body[..]].concat().repeat(2)[2..]
+        );
         assert_eq!((out.memory(), budget.used()), (0, 0));
     }
 

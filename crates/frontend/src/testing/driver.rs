@@ -6,10 +6,10 @@ use std::io::IoSlice;
 
 use leveret_model::{ChannelKey, ConnectionId, Delivery, QueueId, Timestamp};
 
-use super::FakeNode;
+use super::{FakeNode, MemoryFile};
 use crate::contract::{Event, Protocol};
 use crate::lock::{LockRequest, LockResult};
-use crate::{Answer, MemoryFile, Output, Peer};
+use crate::{Answer, Output, Peer};
 
 /// The turns without any activity after which polled connections are idle.
 const QUIET_POLLS: u32 = 3;

@@ -569,7 +569,7 @@ impl<P: Protocol> ClientSession<P> {
             || self.can_send_withheld()
     }
 
-    /// Like credit, room in the output releases deliveries only under a lease.
+    /// Like the reading of credit, this waits for the node's lease.
     fn can_send_withheld(&self) -> bool {
         self.out.has_room_for_withheld() && self.services.state.may_deliver(self.now)
     }

@@ -8,7 +8,8 @@ use std::task::{Wake, Waker};
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::MemoryBudget;
-use leveret_frontend::{ConnectionState, MemoryFile, OutputFile as _, Peer};
+use leveret_frontend::testing::MemoryFile;
+use leveret_frontend::{ConnectionState, OutputFile as _, Peer};
 
 use crate::client::{ClientSession, OutputState};
 use crate::node::Node;

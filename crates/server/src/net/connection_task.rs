@@ -669,9 +669,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         if wrote {
             self.session.note_output(now);
         }
-        if self.session.output().is_empty() && self.session.output().withheld_memory() == 0 {
-            self.spool = None;
-        } else {
+        let out = self.session.output();
+        self.spool.take_if(|spool| spool.is_done(out, now));
+        if self.spool.is_some() || !out.is_empty() || out.holds_memory() {
             self.spool_if_due(now);
         }
         if self.session.output().is_empty() && !self.unflushed {

@@ -50,6 +50,11 @@ pub(super) struct Spool {
 }
 
 impl Spool {
+    /// Returns whether it may be dropped, because nothing is left and no attempt has just failed.
+    pub(super) fn is_done(&self, out: &Output, now: Timestamp) -> bool {
+        out.is_empty() && !out.holds_memory() && now >= self.retry_at
+    }
+
     /// Returns when to call [`Self::is_due`] again.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         self.expected.map(|(at, _)| at)
@@ -93,9 +98,13 @@ impl Spool {
     ) -> io::Result<()> {
         let create = || SpoolFile { directory: directory.into(), pages: None, len: 0 };
         let stored = self.file.get_or_insert_with(create).append(out);
+        let stored = stored.and_then(|()| out.withheld_mut().store(|| Box::new(create())));
+        if stored.is_err() {
+            self.retry_at = now.plus(RETRY_MS);
+            // Other consumers must be able to read chunks, which may clear a disk alarm.
+            out.copy_small_bodies();
+        }
         stored
-            .and_then(|()| out.withheld_mut().store(|| Box::new(create())))
-            .inspect_err(|_| self.retry_at = now.plus(RETRY_MS))
     }
 
     /// Reads the first of the output's released bytes.
@@ -188,7 +197,9 @@ mod tests {
             [false, true]
         );
 
+        out.push_shared(budget.track(vec![0; BODY_BYTES].into()).slice(..10_000));
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
+        assert!(!spool.is_done(&Output::new(), Timestamp(701)));
         assert_eq!((out.released_len(), budget.used()), (0, BODY_BYTES));
         assert!(!spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(900)));
         assert!(spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(700 + RETRY_MS)));

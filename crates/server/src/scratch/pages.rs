@@ -56,8 +56,10 @@ impl Pool {
         let mut pages = self.pages.lock();
         let n_new = n.saturating_sub(pages.free.len()) as u64;
         let new = pages.end..pages.end + n_new;
-        if n_new > 0 {
-            super::check_room(&self.directory, offset_of(new.end) * DISK_SHARE)?;
+        if n > 0 {
+            // A free page may never have been written.
+            let n_needed = if n_new > 0 { new.end * DISK_SHARE } else { n as u64 };
+            super::check_room(&self.directory, offset_of(n_needed))?;
         }
         pages.end = new.end;
         Ok(std::iter::from_fn(|| pages.free.pop_first()).take(n).chain(new).collect())

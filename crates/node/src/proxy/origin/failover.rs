@@ -178,7 +178,10 @@ impl OriginFailover {
             return;
         }
         let mut turn = Turn::new(now);
-        for proxy in self.proxies.all() {
+        let has_paused = |proxy: &&Arc<QueueProxy>| {
+            proxy.state.lock().consumers.values().any(|consumer| consumer.is_paused_reader())
+        };
+        for proxy in self.proxies.all().iter().filter(has_paused) {
             let _guard = self.proxies.lock_consumers();
             let route = self.peers.route(proxy.id);
             let state = proxy.state.lock();
@@ -234,7 +237,7 @@ impl OriginFailover {
         for consumer in consumers {
             consumer.attach(None);
             if requested.contains(&consumer.spec.id) {
-                // Its open request is about to be resent.
+                // Its open request is about to be resent. A paused reader has none.
                 continue;
             }
             match leader {

@@ -70,7 +70,7 @@ pub(crate) struct Held {
     len: usize,
     /// Its unsent bytes are the first of these once the messages before it are sent.
     bytes: Withheld,
-    /// Whether the next message may share `bytes`. One with a tag can leave out of order.
+    /// Whether the next message may share `bytes`, because no dropped one is at their end.
     takes_next: bool,
 }
 
@@ -155,7 +155,7 @@ impl Held {
     fn new(message: &Parts<'_>, offset: usize, bytes: Withheld) -> Self {
         let len = message.len();
         bytes.append(|out| message.put(offset, len - offset, out));
-        Self { tag: message.tag, len, bytes, takes_next: message.tag.is_none() }
+        Self { tag: message.tag, len, bytes, takes_next: true }
     }
 
     pub(super) fn of_bytes(message: &[u8], out: &mut Output) -> Self {
@@ -216,7 +216,7 @@ impl Sender {
     pub(super) fn send(&mut self, message: Parts<'_>, wire: &mut Wire<'_>) {
         let len = message.len();
         if self.holds_all || !self.is_idle() || !self.can_begin(len, wire.channel) {
-            let last = self.held.back().filter(|last| last.takes_next && message.tag.is_none());
+            let last = self.held.back().filter(|last| last.takes_next);
             let bytes =
                 last.map_or_else(|| wire.out.withheld_mut().add(), |last| last.bytes.clone());
             return self.hold(Held::new(&message, 0, bytes));
@@ -255,6 +255,7 @@ impl Sender {
             let Some(next) = self.held.pop_front() else { return };
             if next.tag.is_some_and(&is_taken_back) {
                 self.held_bytes -= next.len;
+                next.bytes.skip(next.len);
             } else if self.can_begin(next.len, wire.channel) && next.bytes.fits(wire.out) {
                 let progress = self.begin(next.tag, wire.channel);
                 self.unfinished = Some(Box::new((next, progress)));

@@ -78,6 +78,21 @@ fn message_that_waits_for_the_window_returns_to_its_queue_untouched() {
 }
 
 #[test]
+fn message_that_is_held_after_others_were_put_back_is_sent_whole() {
+    let mut world = World::local(Settings::default());
+    world.open(&Open { max_frame_size: 512, ..Open::default() });
+    world.declare("classic", &[]);
+    world.publish([&[b'a'; 3000][..], b"b", b"cc", b"ddd"]);
+    world.attach(&receiver(1, "/queues/q"));
+    world.put(Flow { incoming_window: 4, ..credit(1, 9) });
+    world.put(Flow { incoming_window: 4, ..credit(1, 3) });
+    assert_eq!(world.counts(), (1, 3));
+    world.put(credit(1, 9));
+    let lines = world.lines();
+    assert_eq!(lines[lines.len() - 3..], ["b", "cc", "ddd"]);
+}
+
+#[test]
 fn messages_of_two_links_return_whole_from_their_files_when_the_window_opens() {
     let mut world = World::local(Settings::default());
     world.open(&Open { max_frame_size: 16_384, ..Open::default() });
