@@ -92,12 +92,13 @@ const NEEDS: [Need; 21] = [
         brew: "python",
     },
     Need {
-        name: "Node.js 18 or later with npm",
+        name: "Node.js 26 or later with npm, from nodejs.org",
         why: "the interop tests of amqplib and of the web page, and ESLint",
         scope: Scope::Test,
         present: has_node,
-        apt: "nodejs npm",
-        dnf: "nodejs npm",
+        // The distributions' packages are too old.
+        apt: "",
+        dnf: "",
         brew: "node",
     },
     Need {
@@ -285,12 +286,13 @@ fn missing(scope: Scope) -> Vec<&'static Need> {
 }
 
 fn install(missing: &[&Need]) -> anyhow::Result<()> {
-    for need in missing {
+    for need in missing.iter().filter(|need| !need.apt.is_empty()) {
         println!("setup: installing {} ({}): {}", need.apt, need.name, need.why);
     }
     process::show(Command::new("apt-get").args(["update", "-qq"]))?;
     // Some package names exist only in some releases.
-    let packages = missing.iter().flat_map(|need| need.apt.split(' ')).filter(|name| has_apt(name));
+    let packages =
+        missing.iter().flat_map(|need| need.apt.split_whitespace()).filter(|name| has_apt(name));
     process::show(
         Command::new("apt-get")
             .env("DEBIAN_FRONTEND", "noninteractive")
@@ -302,7 +304,7 @@ fn install(missing: &[&Need]) -> anyhow::Result<()> {
 
 /// Returns the services that installing `needs` starts.
 fn services_of(needs: &[&Need]) -> impl Iterator<Item = &'static str> {
-    needs.iter().flat_map(|need| need.apt.split(' ')).filter(|name| SERVICES.contains(name))
+    needs.iter().flat_map(|need| need.apt.split_whitespace()).filter(|name| SERVICES.contains(name))
 }
 
 /// Stops a service and keeps it from starting at boot, with systemd or without.
@@ -316,13 +318,17 @@ fn advice(missing: &[&Need]) -> String {
     for need in missing {
         text += &format!("  {}: {}\n", need.name, need.why);
     }
-    let join = |package: fn(&Need) -> &'static str| {
-        missing.iter().map(|need| package(need)).collect::<Vec<_>>().join(" ")
+    text += "install them, then run the same command again:";
+    let mut add = |command: &str, package: fn(&Need) -> &'static str| {
+        let packages = missing.iter().map(|need| package(need)).filter(|names| !names.is_empty());
+        let packages = Vec::from_iter(packages).join(" ");
+        if !packages.is_empty() {
+            text += &format!("\n  {command} {packages}");
+        }
     };
-    text += "install them, then run the same command again:\n";
-    text += &format!("  Debian, Ubuntu: sudo apt-get install {}\n", join(|need| need.apt));
-    text += &format!("  Fedora:         sudo dnf install {}\n", join(|need| need.dnf));
-    text += &format!("  macOS:          brew install {}", join(|need| need.brew));
+    add("Debian, Ubuntu: sudo apt-get install", |need| need.apt);
+    add("Fedora:         sudo dnf install", |need| need.dnf);
+    add("macOS:          brew install", |need| need.brew);
     text
 }
 
@@ -426,7 +432,7 @@ fn has_apt(name: &str) -> bool {
 
 fn has_node() -> bool {
     let node = process::output_of("node", &["--version"]);
-    node.as_deref().and_then(major_version).is_some_and(|major| major >= 18)
+    node.as_deref().and_then(major_version).is_some_and(|major| major >= 26)
         && process::output_of("npm", &["--version"]).is_some()
 }
 
