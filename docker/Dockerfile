@@ -6,7 +6,7 @@
 # BUILD_IMAGE compiles the binary. BASE_IMAGE runs it and is Debian or Ubuntu.
 # BINARY names an image with a prebuilt binary at /leveret, which skips compilation.
 # LEVERET_COMMIT is the commit that `leveret --version` shows; the build context has no repository.
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 ARG BINARY=build
 

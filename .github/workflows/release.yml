@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 180
     # The binary must not need a newer glibc than that of the image's base, Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

@@ -21,7 +21,7 @@ jobs:
     # As root on Debian, xtask installs the tools that it needs. The tests create namespaces and
     # start a Docker daemon, which needs the privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       # The upgrade and API checks build the last release from the history.
@@ -30,6 +30,9 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       # It installs Helm and a Kubernetes API server for the tests of the chart.
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -20,7 +20,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 
 mod journal;
 

@@ -16,7 +16,7 @@ use leveret_tests::{
     allow_descriptors, arguments, basic, channel, connection, eventually, queue, text,
 };
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 /// Runs `action` while a bystander is served, and checks the broker's peak memory growth.
 fn assert_contained(broker: &Broker, what: &str, limit_mib: u64, action: impl FnOnce(&Broker)) {

@@ -5,7 +5,7 @@
 use leveret_tests::Broker;
 use leveret_tests::recovery::{Round, Series, rounds, seeds};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The number of rounds per data directory.
 const SERIES: u32 = 5;

@@ -11,7 +11,7 @@ use leveret_tests::mirrored::{QUEUE, declare, wait_in_sync};
 use leveret_tests::node::{Node, cluster_with};
 use leveret_tests::{Client, Outgoing, TIMEOUT, eventually};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 const N_MESSAGES: u64 = 600;
 const BODY_BYTES: usize = 50_000;

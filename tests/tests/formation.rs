@@ -15,8 +15,8 @@ use leveret_tests::{
     web_server_with,
 };
 use serde_json::{Value, json};
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
 const CLASSIC: &str = "_.classic_config.nodes.1 = rabbit@a\n_.classic_config.nodes.2 = rabbit@b\n\
                        _.classic_config.nodes.3 = rabbit@c\n";
@@ -262,7 +262,7 @@ fn nodes_of_a_dns_name_find_each_other_after_all_have_moved() {
 fn kubernetes_api(folder: &Folder, endpoints: Arc<Mutex<Value>>) -> String {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
-    let tls = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    let tls = ServerConfig::builder_with_provider(Arc::new(leveret_tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -11,7 +11,7 @@ use leveret_tests::power::{CutStats, Power};
 use leveret_tests::recovery::{Round, Series, rounds, seeds};
 use leveret_tests::{Broker, Folder};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The number of rounds per data directory.
 const SERIES: u32 = 5;

@@ -14,7 +14,7 @@ use leveret_tests::recovery::{rounds, seeds};
 use leveret_tests::{Folder, Stopwatch, TIMEOUT, eventually, tool};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -14,7 +14,7 @@ use leveret_tests::{
     Broker, Client, Folder, Login, Management, Options, TIMEOUT, eventually, free_address,
 };
 use serde_json::Value;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 /// An HAProxy process. Dropping it kills the process.
 struct HaProxy(Child);
@@ -73,7 +73,7 @@ fn with_tls(options: Options, folder: &Folder) -> (Options, Arc<ClientConfig>) {
     fs::write(&file, issued.cert.pem() + &issued.signing_key.serialize_pem()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(issued.cert.der().clone()).unwrap();
-    let client = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    let client = ClientConfig::builder_with_provider(Arc::new(leveret_tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)

@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 /// A temporary directory with a CA and a server certificate for localhost. It also issues client
 /// certificates.
@@ -118,7 +118,7 @@ impl Certificates {
     fn client_with_names(&self, common_name: Option<&str>, names: &[String]) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.clone()).unwrap();
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = Arc::new(leveret_tls::ring_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -138,7 +138,7 @@ impl Certificates {
     pub(crate) fn server(&self, host: &str) -> Arc<ServerConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.clone()).unwrap();
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = Arc::new(leveret_tls::ring_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
         let (certificate, key) = self.issue(host, &[host.to_owned()]);
@@ -237,7 +237,7 @@ fn certificate_of_another_authority_is_refused() {
     let (foreign, key) = others.issue("guest", &[]);
     let mut roots = RootCertStore::empty();
     roots.add(certificates.authority.clone()).unwrap();
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(leveret_tls::ring_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

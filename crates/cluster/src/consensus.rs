@@ -41,7 +41,7 @@ pub type SnapshotCommands<'a> = &'a dyn Fn(&mut dyn FnMut(TopologyCommand));
 #[must_use]
 #[expect(clippy::expect_used, reason = "every snapshot encodes these commands")]
 pub fn command_bytes(command: &TopologyCommand) -> Vec<u8> {
-    postcard::to_extend(command, Vec::new()).expect("a command can be encoded")
+    postcard::to_vec(command).expect("a command can be encoded")
 }
 
 /// The result of a proposed [`ClusterCommand`].

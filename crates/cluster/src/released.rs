@@ -81,12 +81,7 @@ impl Release {
             assert!(rest.is_empty(), "{file}: trailing bytes");
             value
         };
-        self.check(
-            file,
-            samples,
-            |sample| postcard::to_extend(sample, Vec::new()).unwrap(),
-            decode,
-        );
+        self.check(file, samples, |sample| postcard::to_vec(sample).unwrap(), decode);
     }
 }
 

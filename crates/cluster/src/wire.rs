@@ -43,7 +43,7 @@ pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
 pub use open::PeerFrame;
 pub(crate) use pieces::FramePieces;
 #[doc(hidden)]
-pub use pieces::{Fragment, Reassembly};
+pub use pieces::{Fragment, InvalidFragments, Reassembly};
 #[doc(hidden)]
 pub use sizing::Sizing;
 pub use versions::{VERSION, VERSION_MAX};
@@ -313,8 +313,10 @@ fn put_frame(
 ) -> Result<(), WireError> {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
-    let written = postcard::to_extend(payload, std::mem::take(out));
-    *out = written.map_err(|_| WireError::Malformed(kind))?;
+    if postcard::to_extend(payload, out).is_err() {
+        out.truncate(start);
+        return Err(WireError::Malformed(kind));
+    }
     let bytes = out.len() - start - HEADER_BYTES;
     let head = header_fields(kind, bytes, version, stream).inspect_err(|_| out.truncate(start))?;
     let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);

@@ -64,7 +64,7 @@ use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{ConnectionSettings, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use self::connections::ConnectionTable;
 use self::exchanges::ExchangeTable;

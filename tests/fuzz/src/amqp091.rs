@@ -5,7 +5,7 @@
 mod wire;
 
 use leveret_protocol::testing::fuzz_connection;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

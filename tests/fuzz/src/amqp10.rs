@@ -5,7 +5,7 @@ use leveret_amqp10::{
     Properties, Role, SenderSettleMode, Source, Symbols, Transfer, put_data, put_value,
 };
 use leveret_protocol_amqp10::testing::{WIDE, credit, fuzz_connection, login, receiver, sender};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

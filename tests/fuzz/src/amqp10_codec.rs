@@ -1,7 +1,7 @@
 //! Fuzzes the AMQP 1.0 decoders and conversions with mutated samples.
 
 use leveret_amqp10::testing::{check_input, samples};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

@@ -10,7 +10,7 @@ use leveret_codec::fuzzing::{fuzz_properties, fuzz_stream, fuzz_table};
 use leveret_codec::{
     FrameKind, Method, Properties, ProtocolHeader, Splitter, decode_content_header, decode_method,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

@@ -1,7 +1,7 @@
 //! Fuzzes the parser and the evaluator of SQL filters and actions with partly corrupted text.
 
 use leveret_expression::{Action, Condition, Context, Error, Field, Message, Value};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

@@ -3,7 +3,7 @@
 //! Each module generates inputs for one parser. A violated invariant prints the input and panics.
 
 #![expect(clippy::print_stdout, reason = "the counts are the output")]
-#![expect(clippy::expect_used, reason = "failures are reported by panicking")]
+#![allow(clippy::expect_used, reason = "failures are reported by panicking")]
 
 mod amqp091;
 mod amqp10;

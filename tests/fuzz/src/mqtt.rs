@@ -1,7 +1,7 @@
 //! Fuzzes MQTT connections with random, partly corrupted sessions.
 
 use leveret_protocol_mqtt::testing::{fuzz_connection, packet, text};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

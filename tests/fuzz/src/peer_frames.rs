@@ -2,7 +2,7 @@
 //! trip.
 
 use leveret_cluster::wire::{Frame, HEADER_BYTES, fuzz_frames, samples};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

@@ -2,7 +2,7 @@
 //! on how the input is cut into pieces nor on the bytes behind the header.
 
 use leveret_server::net::proxy::header::{HEADER_BYTES_MAX, Header, HeaderError, HeaderReader};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

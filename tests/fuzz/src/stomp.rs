@@ -1,7 +1,7 @@
 //! Fuzzes a STOMP connection with random, partly corrupted sessions.
 
 use leveret_protocol_stomp::testing::{CONNECT, fuzz_connection};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
@@ -61,7 +61,7 @@ fn session(random: &mut StdRng, id: &str) -> Vec<u8> {
     for _ in 0..random.random_range(1..30) {
         let n_headers = random.random_range(0..3);
         let mut lines: Vec<&str> = HEADS.choose(random).into_iter().copied().collect();
-        lines.extend(HEADERS.choose_multiple(random, n_headers));
+        lines.extend(HEADERS.sample(random, n_headers));
         text += &(lines.join("\n").replace("SESSION", id) + "\n\nbody\0");
     }
     let mut input = [&[choice], text.as_bytes()].concat();

@@ -1,7 +1,7 @@
 //! Fuzzes a connection of the stream protocol with random, partly corrupted sessions.
 
 use leveret_protocol_stream::testing::{Fields, fields, fuzz_connection, handshake, key};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

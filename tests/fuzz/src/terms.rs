@@ -1,7 +1,7 @@
 //! Fuzzes the Erlang term parser. Every parsed term must survive printing and parsing again.
 
 use leveret_config::erlang;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::run::Run;

@@ -1,7 +1,7 @@
 //! Fuzzes the parsers of token claims, scopes and signing keys.
 
 use leveret_auth::oauth2::fuzzing::fuzz_token;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

@@ -43,8 +43,11 @@ fn is_failing(fd: c_int, len: size_t, at: impl FnOnce() -> off_t) -> bool {
 }
 
 /// Intercepts `read`.
+///
+/// # Safety
+/// As for libc's function.
 #[unsafe(no_mangle)]
-pub extern "C" fn read(fd: c_int, bytes: *mut c_void, len: size_t) -> ssize_t {
+pub unsafe extern "C" fn read(fd: c_int, bytes: *mut c_void, len: size_t) -> ssize_t {
     if is_failing(fd, len, || call!(SYS_lseek, fd, 0, libc::SEEK_CUR)) {
         return fail(libc::EIO) as ssize_t;
     }

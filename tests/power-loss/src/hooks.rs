@@ -42,8 +42,11 @@ fn current_offset(fd: c_int) -> u64 {
 }
 
 /// Intercepts `write`.
+///
+/// # Safety
+/// As for libc's function.
 #[unsafe(no_mangle)]
-pub extern "C" fn write(fd: c_int, bytes: *const c_void, len: size_t) -> ssize_t {
+pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, len: size_t) -> ssize_t {
     write_at(fd, current_offset(fd), len as u64, || call!(SYS_write, fd, bytes, len)) as ssize_t
 }
 
@@ -155,13 +158,19 @@ fn open_at(dir: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int
     fd
 }
 
-/// Intercepts `open`. `mode` is meaningful only with `O_CREAT` and is otherwise ignored.
+/// Intercepts `open`.
+///
+/// # Safety
+/// As for libc's function: a mode follows if `flags` create a file.
 #[unsafe(no_mangle)]
-pub extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let has_mode = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: the caller has passed it.
+    let mode = if has_mode { unsafe { rest.next_arg::<mode_t>() } } else { 0 };
     open_at(libc::AT_FDCWD, path, flags, mode)
 }
 
-/// Same as [`open`].
+/// Same as [`open`]. `mode` is ignored unless `flags` create a file.
 #[unsafe(no_mangle)]
 pub extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(libc::AT_FDCWD, path, flags, mode)

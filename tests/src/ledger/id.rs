@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 /// The size of [`NOISE`]: a prime, so that misplaced blocks of a large body do not match.
 const NOISE_BYTES: usize = 1_048_573;

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, basic, queue, tx};
 use leveret_codec::{PropertiesWriter, put_ack, put_method, put_nack};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::history::{History, QUEUES};
 use super::messages::{id_of, outgoing};

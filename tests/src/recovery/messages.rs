@@ -2,7 +2,7 @@
 
 use leveret_codec::PropertiesWriter;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::Outgoing;
 use crate::ledger::Id;

@@ -6,7 +6,7 @@ use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::ledger::{Id, Ledger, Settlement};
 use leveret_tests::{Broker, Client, FieldTable, Outgoing, arguments, text};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use super::fault::Damage;
 use super::operator::Operator;

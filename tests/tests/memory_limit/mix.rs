@@ -1,7 +1,7 @@
 //! Describes a load as groups of equal publishers, and draws such groups from a seed.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::wire::Protocol;
 use super::{KIB, MIB};

@@ -5,8 +5,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
 /// Answers each connection with the next response, and reports the request heads.
 async fn serve(responses: Vec<String>, tls: Option<TlsAcceptor>) -> (String, Receiver<String>) {
@@ -41,7 +41,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str)
 
 fn acceptor(own: &rcgen::CertifiedKey<rcgen::KeyPair>) -> TlsAcceptor {
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
+    let config = ServerConfig::builder_with_provider(leveret_tls::ring_provider().into())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -5,9 +5,11 @@
 //! position, no self-description. Changing a type here requires a new version, and the old version
 //! must stay readable.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use leveret_model::{Command, Timestamp, TopologyCommand};
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +55,11 @@ pub(super) enum FormatError {
     )]
     Level(FeatureLevel),
     /// They are not a valid encoding of the type.
-    #[error("malformed bytes: {0}")]
-    Malformed(#[from] postcard::Error),
+    #[error("malformed bytes: a value is invalid or cut short ({0})")]
+    Malformed(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    /// The value has no encoding.
+    #[error("cannot encode a value: {0}")]
+    Unencodable(#[from] SerializerError<Infallible, Infallible>),
     /// They are empty, or have trailing bytes.
     #[error("malformed bytes: wrong length")]
     Length,
@@ -165,10 +170,10 @@ impl Batch {
         bytes_max: usize,
     ) -> Result<Self, FormatError> {
         let mut changes = Vec::new();
-        let mut bytes = postcard::to_extend(&batch_id, Vec::new())?;
+        let mut bytes = postcard::to_vec(&batch_id)?;
         while changes.len() < changes_max && bytes.len() < bytes_max {
             let Some(stamped) = waiting.next() else { break };
-            bytes = postcard::to_extend(&stamped, bytes)?;
+            postcard::to_extend(&stamped, &mut bytes)?;
             changes.push(stamped);
         }
         let changes: Arc<[StampedEntry]> = changes.into();
@@ -267,7 +272,7 @@ fn decode_sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, Forma
 /// Encodes a log entry.
 pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, FormatError> {
     let version = if let EntryBody::Changes(batch) = body { batch.version() } else { VERSION };
-    let mut out = postcard::to_extend(&log_id, vec![version])?;
+    let mut out = append(&log_id, vec![version])?;
     match body {
         EntryBody::Blank => out.push(BLANK),
         EntryBody::Changes(batch) => {
@@ -276,7 +281,7 @@ pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, Fo
         }
         EntryBody::Members(members) => {
             out.push(MEMBERS);
-            out = postcard::to_extend(members, out)?;
+            postcard::to_extend(members, &mut out)?;
         }
     }
     Ok(out)
@@ -301,7 +306,7 @@ pub(super) fn read_entry(bytes: &[u8]) -> Result<(StoredLogId, EntryBody), Forma
 
 /// Encodes a small value, such as a vote.
 pub(super) fn value<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
-    Ok(postcard::to_extend(value, vec![VERSION])?)
+    append(value, vec![VERSION])
 }
 
 pub(super) fn read_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
@@ -347,13 +352,13 @@ fn encode_snapshot_head(
         FeatureLevel::V0 => out.push(SNAPSHOT_VERSION),
         FeatureLevel(level) => out.extend([SNAPSHOT_WITH_LEVEL, level]),
     }
-    out = postcard::to_extend(extras, out)?;
-    out = postcard::to_extend(watermarks, out)?;
+    postcard::to_extend(extras, &mut out)?;
+    postcard::to_extend(watermarks, &mut out)?;
     if level >= FeatureLevel::V2 {
-        out = postcard::to_extend(&extras.metadata.replica_section(), out)?;
+        postcard::to_extend(&extras.metadata.replica_section(), &mut out)?;
     }
     if level >= FeatureLevel::V3 {
-        out = postcard::to_extend(&extras.metadata.restoration_section(), out)?;
+        postcard::to_extend(&extras.metadata.restoration_section(), &mut out)?;
     }
     Ok(out)
 }
@@ -365,9 +370,14 @@ fn encode_command(
 ) -> Result<Vec<u8>, FormatError> {
     if legacy::has_older_forms(level) {
         let older = command.into_legacy().map_err(|it| FormatError::TooNew(it.to_string()))?;
-        return Ok(postcard::to_extend(&older, out)?);
+        return append(&older, out);
     }
-    Ok(postcard::to_extend(&command, out)?)
+    append(&command, out)
+}
+
+fn append(value: &(impl Serialize + ?Sized), mut out: Vec<u8>) -> Result<Vec<u8>, FormatError> {
+    postcard::to_extend(value, &mut out)?;
+    Ok(out)
 }
 
 /// Encodes a whole state as a snapshot.

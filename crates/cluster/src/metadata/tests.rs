@@ -502,7 +502,7 @@ fn node_counts_match_the_assignments() {
 fn metadata_round_trips_through_postcard() {
     let (mut meta, ..) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.fence(2);
-    let bytes = postcard::to_allocvec(&meta.metadata).unwrap();
+    let bytes = postcard::to_vec(&meta.metadata).unwrap();
     let read: crate::metadata::Metadata = postcard::from_bytes(&bytes).unwrap();
     assert_eq!(read, meta.metadata);
 }

@@ -67,7 +67,7 @@ impl PublishSet {
     fn read(flattened: &[u64]) -> Self {
         let Some((last, bounds)) = flattened.split_last() else { return Self::default() };
         let mut missing = RangeSet::new();
-        for pair in bounds.chunks_exact(2) {
+        for pair in bounds.as_chunks::<2>().0 {
             missing.insert(pair[0]..pair[1]);
         }
         Self { last: *last, missing }

@@ -23,6 +23,7 @@ use crate::shared_bytes;
 use leveret_model::OpIndex;
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -206,8 +207,10 @@ struct OffsetRecorder<'a> {
 
 impl Flavor for OffsetRecorder<'_> {
     type Output = Vec<usize>;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         if bytes.len() >= LARGE_OP {
             self.offsets.push(self.out.len());
         }
@@ -217,12 +220,12 @@ impl Flavor for OffsetRecorder<'_> {
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.out.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Self::Output> {
+    fn finalize(self) -> Result<Self::Output, Infallible> {
         Ok(self.offsets)
     }
 }
@@ -276,9 +279,8 @@ impl SnapshotPayload {
 }
 
 fn write<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
-    // Serialisation fails only for a sequence of unknown length, and these types have none.
-    if let Ok(bytes) = postcard::to_extend(value, std::mem::take(out)) {
-        *out = bytes;
+    if postcard::to_extend(value, out).is_err() {
+        unreachable!("serialisation fails only for a sequence of unknown length");
     }
 }
 

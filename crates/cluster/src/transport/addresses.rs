@@ -204,7 +204,7 @@ impl Transport {
         let connected = self.connected();
         let mut peers = self.peer_addresses();
         peers.retain(|(node, _)| connected.contains(node));
-        let bytes = postcard::to_extend(&Introduction { address, peers }, Vec::new()).ok()?;
+        let bytes = postcard::to_vec(&Introduction { address, peers }).ok()?;
         Some(Frame::Agreement(bytes.into()))
     }
 
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn introductions_and_connection_kinds_keep_their_released_bytes() {
         use ConnectionKind::{Bulk, Calls, Control, Frames, Streams};
-        let bytes = postcard::to_extend(&introduction("a:1", &[(PEER, "b:2")]), Vec::new());
+        let bytes = postcard::to_vec(&introduction("a:1", &[(PEER, "b:2")]));
         assert_eq!(bytes.unwrap(), b"\x03a:1\x01\x02\x03b:2");
         let kinds = [Calls, Frames, Streams, ConnectionKind::Introduction, Control, Bulk];
         assert_eq!(kinds.map(|kind| kind as u32), [1, 2, 3, 4, 5, 6]);

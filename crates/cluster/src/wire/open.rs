@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn frame_with_an_unreadable_transfer_is_malformed() {
         for frame in transfers().into_iter().map(PeerFrame::from) {
-            let whole = postcard::to_extend(&frame, Vec::new()).unwrap();
+            let whole = postcard::to_vec(&frame).unwrap();
             let longer = [&whole[..], &[0]].concat();
             for payload in (0..whole.len()).map(|n| &whole[..n]).chain([&longer[..]]) {
                 let envelope = Envelope { kind: 19, stream: 0, payload };

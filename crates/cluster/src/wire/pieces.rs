@@ -6,6 +6,7 @@
 
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
 
 use super::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX, PeerFrame, WireError, header_fields};
 
@@ -47,15 +48,19 @@ pub struct Reassembly {
     payload: Vec<u8>,
 }
 
+/// The fragments do not make a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvalidFragments;
+
 impl Reassembly {
     /// Adds a fragment, and returns the frame that it completes. The rest of a frame that began on
     /// an earlier connection is ignored: its sender repeats it like any frame that a reset loses.
     ///
     /// # Errors
     /// The fragments do not make a frame.
-    pub fn add(&mut self, fragment: &Fragment) -> Result<Option<Frame>, postcard::Error> {
+    pub fn add(&mut self, fragment: &Fragment) -> Result<Option<Frame>, InvalidFragments> {
         if fragment.total_bytes > PAYLOAD_BYTES_MAX {
-            return Err(postcard::Error::DeserializeBadEncoding);
+            return Err(InvalidFragments);
         }
         if fragment.offset == 0 {
             self.payload = Vec::with_capacity(fragment.total_bytes);
@@ -67,7 +72,9 @@ impl Reassembly {
         if fragment.next_offset().is_some() {
             return Ok(None);
         }
-        postcard::from_bytes(&std::mem::take(&mut self.payload)).map(Some)
+        postcard::from_bytes(&std::mem::take(&mut self.payload))
+            .map(Some)
+            .map_err(|_| InvalidFragments)
     }
 }
 
@@ -140,17 +147,19 @@ struct Visitor<F>(F);
 
 impl<F: FnMut(&[u8])> Flavor for Visitor<F> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.0(bytes);
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use super::samples::{frames, hello, messages};
 use super::*;
 use leveret_model::Timestamp;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn bytes_of(frame: &Frame) -> Vec<u8> {
     let mut out = Vec::new();

@@ -100,6 +100,5 @@ pub enum PageEnd {
 /// Returns the size of an entry in a page, or of a message.
 #[must_use]
 pub fn encoded_bytes(value: &impl Serialize) -> usize {
-    let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(value, size).unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }

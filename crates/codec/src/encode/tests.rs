@@ -26,6 +26,15 @@ fn delivery(frame_max: u32, body: &[u8]) -> BytesMut {
 }
 
 #[test]
+fn name_with_a_nul_is_encoded_unchanged() {
+    let consumer_tag = amq_protocol::types::ShortString::from("a\0b");
+    let method = basic::AMQPMethod::ConsumeOk(basic::ConsumeOk { consumer_tag });
+    let mut out = BytesMut::new();
+    put_method(&mut out, 1, &AMQPClass::Basic(method));
+    assert!(out.ends_with(b"\x03a\0b\xce"));
+}
+
+#[test]
 fn delivery_equals_its_three_frames() {
     for (frame_max, len) in [(4096, 16), (0, 70_000), (4096, 0), (4096, 4088), (4096, 4089)] {
         let body = vec![7; len];

@@ -100,7 +100,7 @@ impl ChannelCredit {
     pub fn force_take(&self, n: u32) {
         let more = |used: u32| Some(used.saturating_add(n));
         // The closure always returns `Some`, so this cannot fail.
-        let _ = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more);
+        let _ = self.used.try_update(Ordering::SeqCst, Ordering::SeqCst, more);
     }
 
     fn grant(&self, consumer: ConsumerId, n: u32) -> u32 {
@@ -108,7 +108,7 @@ impl ChannelCredit {
             return 0;
         }
         let mut granted = 0;
-        let taken = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
+        let taken = self.used.try_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
             let limit = self.limit();
             let room = if limit == 0 { n } else { limit.saturating_sub(used) };
             granted = n.min(room);
@@ -122,7 +122,7 @@ impl ChannelCredit {
     pub fn give_back(&self, n: u32) {
         let given = self
             .used
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| Some(used.saturating_sub(n)));
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |used| Some(used.saturating_sub(n)));
         debug_assert!(given.is_ok_and(|used| used >= n), "more credit given back than taken");
     }
 

@@ -433,7 +433,7 @@ impl Journal {
     pub(crate) fn take_paging(&self) -> usize {
         let max = self.step_bytes();
         let less = |wanted: usize| Some(wanted.saturating_sub(max));
-        let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let wanted = self.paging.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
         wanted.unwrap_or_default().min(max)
     }
 

@@ -30,7 +30,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Table, Timestamp};
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::clocks::Clocks;
 use self::disk::{DiskStep, Writer};

@@ -37,7 +37,6 @@ use tracing::{info, warn};
 /// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl`,
 /// `leveret queue`, `leveret exchange`, `leveret message` and `leveret mqtt` also use rabbitmqctl's
 /// exit codes.
-#[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

@@ -259,7 +259,7 @@ impl ClusterView {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         for (name, value) in headers {
-            request = request.header(name, value);
+            request = request.header(name, value.into_bytes());
         }
         let request = request.body(Body::from(body)).map_err(|error| error.to_string())?;
         sender.send_request(request).await.map_err(|error| error.to_string())

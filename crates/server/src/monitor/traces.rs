@@ -93,7 +93,8 @@ fn retry_pause(error: &PostError, n_retries: usize) -> Option<Duration> {
 fn header(text: &str) -> Result<(HeaderName, HeaderValue), TracesError> {
     let (name, value) = text.split_once(':').ok_or(TracesError::Header)?;
     let name = name.trim().parse().map_err(|_| TracesError::Header)?;
-    let mut value: HeaderValue = value.trim().parse().map_err(|_| TracesError::Header)?;
+    let mut value =
+        HeaderValue::from_bytes(value.trim().as_bytes()).map_err(|_| TracesError::Header)?;
     value.set_sensitive(true);
     Ok((name, value))
 }
@@ -263,5 +264,11 @@ mod tests {
         assert_eq!(exporter.unwrap().headers["api-key"], "a b");
         assert!(matches!(set("localhost:4318", ""), Err(TracesError::Url(_))));
         assert!(matches!(set("http://127.0.0.1/", "secret"), Err(TracesError::Header)));
+    }
+
+    #[test]
+    fn header_value_may_have_any_text_but_control_characters() {
+        assert_eq!(header("x-team: Büro").unwrap().1, "Büro".as_bytes());
+        assert!(header("x-team: a\nb").is_err());
     }
 }

@@ -56,7 +56,7 @@ impl WebhookClient {
         let address = Address::parse(&config.url, trust, Redirects::SameRequest)?;
         let mut headers = HeaderMap::new();
         if !config.secret.0.is_empty() {
-            let bearer = HeaderValue::try_from(format!("Bearer {}", config.secret.0));
+            let bearer = HeaderValue::try_from(format!("Bearer {}", config.secret.0).into_bytes());
             let mut bearer = bearer.map_err(|_| WebhookError::Secret)?;
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);

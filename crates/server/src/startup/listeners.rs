@@ -15,9 +15,9 @@ use crate::net::proxy::Proxies;
 use crate::net::tls::{Acceptors, Certificates, ClientTls, TlsError};
 use crate::net::workers::Workers;
 use axum::Router;
-use axum::http::HeaderValue;
-use axum::http::header::STRICT_TRANSPORT_SECURITY;
-use axum::response::{Redirect, Response};
+use axum::http::header::{LOCATION, STRICT_TRANSPORT_SECURITY};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::Response;
 use axum::routing::get;
 use leveret_api::sign_on::SignOn;
 use leveret_auth::oauth2::sign_on;
@@ -281,7 +281,9 @@ fn api_router(config: &Config, state: &Management, sign_on: SignOn) -> Router {
 /// Adds `Strict-Transport-Security` to every response, unless `policy` is empty. Plain listeners
 /// send it too, because a proxy in front of them may serve HTTPS.
 fn with_hsts(policy: &str, router: Router) -> Router {
-    let Some(value) = HeaderValue::from_str(policy).ok().filter(|value| !value.is_empty()) else {
+    let Some(value) =
+        HeaderValue::from_bytes(policy.as_bytes()).ok().filter(|value| !value.is_empty())
+    else {
         return router;
     };
     router.layer(axum::middleware::map_response(move |mut response: Response| {
@@ -308,7 +310,8 @@ fn with_prefix(prefix: &str, router: Router) -> Router {
         // The web UI's links are relative, so its address must end in a slash.
         prefix => {
             let last = prefix.rsplit('/').next().unwrap_or_default();
-            let redirect = Redirect::temporary(&format!("./{last}/"));
+            let location = format!("./{last}/").into_bytes();
+            let redirect = (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, location)]);
             let below = Router::new().nest(&format!("{prefix}/"), router);
             below.route(prefix, get(redirect))
         }

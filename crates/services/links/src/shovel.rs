@@ -608,7 +608,7 @@ async fn keep_bound(
     retry_delay: Option<Duration>,
 ) -> Infallible {
     if binds.is_empty() {
-        return pending().await;
+        pending::<()>().await;
     }
     let mut delay = REBIND_INTERVAL;
     loop {

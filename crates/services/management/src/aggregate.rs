@@ -117,7 +117,7 @@ impl PeerResults {
     /// Adds the header that lists the missing nodes, if there are any.
     pub(crate) fn mark_missing(&self, mut response: Response) -> Response {
         let names = self.missing.join(", ");
-        if let (false, Ok(names)) = (names.is_empty(), HeaderValue::from_str(&names)) {
+        if let (false, Ok(names)) = (names.is_empty(), HeaderValue::from_bytes(names.as_bytes())) {
             response.headers_mut().insert(MISSING, names);
         }
         response

@@ -177,7 +177,7 @@ export class JobPanel {
       } catch (error) {
         if (error.status !== 0 && error.status !== 503) {
           if (isWanted()) this.#show("The job's outcome is unknown.");
-          throw new Error(`The job's status is unavailable: ${error.message}`);
+          throw new Error(`The job's status is unavailable: ${error.message}`, { cause: error });
         }
         problem = ` (out of date: ${error.message})`;
       }

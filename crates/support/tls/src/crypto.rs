@@ -3,11 +3,11 @@
 //!
 //! rustls has these only with aws-lc-rs, which would be a second cryptography library in C.
 
+use p521::SecretKey;
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use p521::ecdsa::{Signature, VerifyingKey};
 use p521::pkcs8::DecodePrivateKey as _;
-use p521::{FieldBytes, SecretKey};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -28,7 +28,7 @@ const WITH_SHA512: &[Algorithm] = &[&Ecdsa::P521Sha512, &Ecdsa::P384Sha512, &Ecd
 /// The algorithms for the signatures of certificates and revocation lists.
 static ALGORITHMS: LazyLock<Vec<Algorithm>> = LazyLock::new(|| {
     let added: &[Algorithm] = &[&Ecdsa::P521Sha256, &Ecdsa::P521Sha384];
-    [ring::default_provider().signature_verification_algorithms.all, added, WITH_SHA512].concat()
+    [ring_provider().signature_verification_algorithms.all, added, WITH_SHA512].concat()
 });
 
 /// The algorithms for the signatures of handshakes. TLS 1.3 uses only the first of a scheme. In TLS
@@ -48,13 +48,16 @@ static RING_SCHEMES: LazyLock<Vec<(SignatureScheme, Vec<Algorithm>)>> = LazyLock
         };
         (*scheme, [algorithms, added].concat())
     };
-    ring::default_provider()
-        .signature_verification_algorithms
-        .mapping
-        .iter()
-        .map(extended)
-        .collect()
+    ring_provider().signature_verification_algorithms.mapping.iter().map(extended).collect()
 });
+
+/// Returns ring's cryptography alone.
+#[doc(hidden)]
+#[expect(deprecated, reason = "it lacks only post-quantum key exchange, which needs aws-lc-rs")]
+#[must_use]
+pub fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// Returns the cryptography of all TLS connections.
 pub fn provider() -> CryptoProvider {
@@ -62,7 +65,7 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: algorithms,
         key_provider: &Keys,
-        ..ring::default_provider()
+        ..ring_provider()
     }
 }
 
@@ -77,7 +80,7 @@ enum Ecdsa {
 }
 
 impl Ecdsa {
-    fn verify(&self, key: &[u8], message: &[u8], der: &[u8]) -> p521::ecdsa::Result<()> {
+    fn verify(&self, key: &[u8], message: &[u8], der: &[u8]) -> p521::ecdsa::signature::Result<()> {
         let hash = match self {
             Self::P521Sha256 => Sha256::digest(message).to_vec(),
             Self::P521Sha384 => Sha384::digest(message).to_vec(),
@@ -88,14 +91,8 @@ impl Ecdsa {
                 .verify_prehash(&hash, &p256::ecdsa::Signature::from_der(der)?),
             Self::P384Sha512 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                 .verify_prehash(&hash, &p384::ecdsa::Signature::from_der(der)?),
-            _ => {
-                // The library rejects a hash as short as SHA-256. Leading zeros keep its value.
-                let mut padded = FieldBytes::default();
-                let start = padded.len() - hash.len();
-                padded[start..].copy_from_slice(&hash);
-                VerifyingKey::from_sec1_bytes(key)?
-                    .verify_prehash(&padded, &Signature::from_der(der)?)
-            }
+            _ => VerifyingKey::from_sec1_bytes(key)?
+                .verify_prehash(&hash, &Signature::from_der(der)?),
         }
     }
 }
@@ -160,7 +157,7 @@ impl SigningKey for P521Key {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        let point = VerifyingKey::from(&self.0).to_encoded_point(false);
+        let point = VerifyingKey::from(&self.0).to_sec1_point(false);
         Some(public_key_to_spki(&alg_id::ECDSA_P521, point))
     }
 

@@ -6,7 +6,7 @@
 
 use crate::{NamedFile, TlsError, normalize_pem};
 use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockCipher, BlockDecryptMut, KeyInit, KeyIvInit as _};
+use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt as _, KeyInit, KeyIvInit as _};
 use md5::{Digest as _, Md5};
 use pem::Pem;
 use pkcs8::EncryptedPrivateKeyInfo;
@@ -142,7 +142,7 @@ fn decrypt_traditional(parameters: &str, data: &[u8], password: &str) -> Result<
     decrypt(&iv.ok_or(KeyError::Malformed)?, data, password)
 }
 
-fn decrypt_cbc<C: BlockCipher + BlockDecryptMut + KeyInit>(
+fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
     iv: &[u8],
     data: &[u8],
     password: &str,
@@ -153,5 +153,5 @@ fn decrypt_cbc<C: BlockCipher + BlockDecryptMut + KeyInit>(
     let second = Md5::new().chain_update(first).chain_update(password).chain_update(salt);
     let key: Vec<u8> = first.into_iter().chain(second.finalize()).take(C::key_size()).collect();
     let cipher = cbc::Decryptor::<C>::new_from_slices(&key, iv).map_err(|_| KeyError::Malformed)?;
-    cipher.decrypt_padded_vec_mut::<Pkcs7>(data).map_err(|_| KeyError::WrongPassword)
+    cipher.decrypt_padded_vec::<Pkcs7>(data).map_err(|_| KeyError::WrongPassword)
 }

@@ -45,6 +45,8 @@ pub use self::pem::{NamedFile, certificates, certificates_in, normalize_pem};
 pub use client_verifier::{ClientVerifier, Verification};
 pub use common_name::CommonName;
 pub use crypto::provider;
+#[doc(hidden)]
+pub use crypto::ring_provider;
 pub use error::TlsError;
 pub use identity::Identity;
 pub use identity_files::IdentityFiles;

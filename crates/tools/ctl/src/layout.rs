@@ -1,7 +1,7 @@
 //! Aligned text tables, laid out by comfy-table. Cells are escaped, measured in terminal columns,
 //! and never cut or wrapped.
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle, presets};
 use leveret_client::escape;
 use ratatui::text::Span;
 use std::iter::once;
@@ -13,13 +13,28 @@ const CELL_WIDTH_MAX: usize = 65_000;
 /// Stands in for a cell beyond [`CELL_WIDTH_MAX`]. No escaped text contains it.
 const PLACEHOLDER: &str = "\0";
 
+const BOXED: TableStyle = TableStyle::new()
+    .top_border(LineStyle::new('┌', '─', '┬', '┐'))
+    .header_lines(ContentLineStyle::new('│', '│', '│'))
+    .header_separator(LineStyle::new('├', '─', '┼', '┤'))
+    .content_lines(ContentLineStyle::new('│', '│', '│'))
+    .row_separator(LineStyle::new('├', '─', '┼', '┤'))
+    .bottom_border(LineStyle::new('└', '─', '┴', '┘'));
+
+const ASCII: TableStyle = TableStyle::new()
+    .top_border(LineStyle::new('+', '-', '+', '+'))
+    .header_lines(ContentLineStyle::new('|', '|', '|'))
+    .header_separator(LineStyle::new('+', '-', '+', '+'))
+    .content_lines(ContentLineStyle::new('|', '|', '|'))
+    .bottom_border(LineStyle::new('+', '-', '+', '+'));
+
 /// The spaces between columns without borders.
 const GAP: u16 = 2;
 
 /// Lays out rows with a border around every cell.
 // rabbitmq: rabbitmqctl --formatter pretty_table
 pub(crate) fn boxed(rows: &[Vec<String>]) -> Vec<String> {
-    let mut grid = Grid::new("││──├─┼┤│─┼├┤┬┴┌┐└┘", rows);
+    let mut grid = Grid::new(BOXED, rows);
     let widths = grid.table.column_max_content_widths();
     for (at, (column, width)) in grid.table.column_iter_mut().zip(widths).enumerate() {
         // comfy-table makes an empty column one space wide.
@@ -33,7 +48,7 @@ pub(crate) fn boxed(rows: &[Vec<String>]) -> Vec<String> {
 /// Lays out rows in an ASCII frame, below centred headers.
 // rabbitmq: rabbitmqadmin's table format
 pub(crate) fn framed(headers: &[&str], rows: &[Vec<&str>]) -> Vec<String> {
-    let mut grid = Grid::new("||--+-++|    ++++++", rows);
+    let mut grid = Grid::new(ASCII, rows);
     let widths = grid.table.column_max_content_widths();
     let headers = headers.iter().zip(widths).map(|(header, column_width)| {
         let header = escape::line(header);
@@ -75,14 +90,14 @@ struct Grid {
 }
 
 impl Grid {
-    fn new<R, C>(preset: &str, rows: impl IntoIterator<Item = R>) -> Self
+    fn new<R, C>(style: TableStyle, rows: impl IntoIterator<Item = R>) -> Self
     where
         R: IntoIterator<Item = C>,
         C: AsRef<str>,
     {
         let mut table = Table::new();
         let mut oversized = Vec::new();
-        table.load_preset(preset);
+        table.load_style(style);
         for row in rows {
             let cells = row.into_iter().map(|cell| {
                 let text = escape::line(cell.as_ref()).into_owned();

@@ -169,7 +169,7 @@ impl Target {
         let (client, base, _socket) = self.client(request.path)?;
         let mut builder = client.request(request.method, &base.clone().with_path(request.path));
         if let Some(reason) = request.reason {
-            builder = builder.header("x-reason", reason);
+            builder = builder.header("x-reason", reason.as_bytes());
         }
         if let Some(body) = request.body {
             builder = builder.header(header::CONTENT_TYPE, "application/json");

@@ -9,7 +9,7 @@ use leveret_codec::{
     PropertiesWriter, TableWriter, body_frame_head, put_body, put_content_header, put_publish,
 };
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use super::error::PerfError;
 use super::latency::Stamp;

@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn lanes_get_ports_of_their_own() {
         assert_eq!(split_ports(DEFAULT_PORTS, 2).unwrap(), [16000..=20499, 20500..=24999]);
-        assert_eq!(split_ports("65533-65535", 1).unwrap(), [65533..=65535]);
+        assert_eq!(split_ports("65533-65535", 1).unwrap(), std::slice::from_ref(&(65533..=65535)));
         for range in ["", "7", "9-8", "8-8", "1-65536"] {
             assert!(split_ports(range, 2).is_err(), "{range}");
         }

@@ -2,7 +2,7 @@
 //! `max-length` policy.
 
 use anyhow::{Result, ensure};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 
 use super::Application;

@@ -1,7 +1,7 @@
 //! A deduplicating queue that remembers many keys, and a publisher that repeats some of them.
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Application;
 use crate::codec::{PropertiesWriter, TableWriter};

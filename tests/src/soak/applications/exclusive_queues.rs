@@ -1,7 +1,7 @@
 //! A gateway with one exclusive queue, binding and consumer per user, whose connection then ends.
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Application;
 use crate::soak::context::{CHANNEL, Context, connect};

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Application;
 use crate::soak::context::{CHANNEL, Context, Kind, requeue_order};

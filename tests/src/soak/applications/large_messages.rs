@@ -1,7 +1,7 @@
 //! A few messages of many megabytes each, published and consumed one at a time.
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Application;
 use crate::FieldTable;

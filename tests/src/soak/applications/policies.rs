@@ -2,7 +2,7 @@
 //! but in a cluster they add and remove replicas.
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use super::Application;

@@ -2,7 +2,7 @@
 //! replaces a random one, which is read and deleted.
 
 use anyhow::Result;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Application;
 use crate::FieldTable;

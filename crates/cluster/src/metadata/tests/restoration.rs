@@ -173,7 +173,7 @@ fn loss_at_level_2_is_remembered_after_the_rise_and_in_a_snapshot() {
     let mut fixture = Fixture::new(FeatureLevel::V2, 3, &manual("all", None));
     fixture.forget(3);
     fixture.meta.raise_to(FeatureLevel::V3);
-    let section = postcard::to_extend(&fixture.meta.metadata.restoration_section(), Vec::new());
+    let section = postcard::to_vec(&fixture.meta.metadata.restoration_section());
     let section = postcard::from_bytes(&section.unwrap()).unwrap();
     fixture.meta.metadata = fixture.meta.metadata.clone().with_restoration_section(section);
     fixture.meta.join(4, NodeRole::Data);

@@ -415,7 +415,7 @@ fn messages() -> Vec<FoundMessage> {
     });
     let message = |state| {
         let fields = (300_u64, state, 2_u32, Some(AT), 3_u32, block.pack(0..1));
-        let bytes = postcard::to_extend(&fields, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&fields).unwrap();
         let found: FoundMessage = postcard::from_bytes(&bytes).unwrap();
         let returns = found.delivery().unwrap().returns;
         assert_eq!((found.number, returns.failed, returns.all), (300, 2, 3));

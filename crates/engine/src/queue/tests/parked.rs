@@ -236,7 +236,7 @@ fn dead_letters_are_parked_for_every_reason_and_overflow_mode() {
         queue.bench.publish(4..7);
         assert_eq!(queue.bench.ready(), 3, "dead letters do not count against the limit");
         queue.bench.publish(7..8);
-        let lost: Vec<_> = queue.bench.fx.dead_letters.drain(..).collect();
+        let lost = std::mem::take(&mut queue.bench.fx.dead_letters);
         let parked = lost.iter().filter(|dead| dead.held_at.is_some()).count();
         match overflow {
             Overflow::DropHead => assert_eq!((parked, queue.dead()), (1, 4)),

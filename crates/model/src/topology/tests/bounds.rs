@@ -5,7 +5,7 @@ use crate::command::{ApplyTo, TopologyCommand};
 use crate::limits::{REHEARSED_NAMES_MAX, VHOST_DEFINITION_BYTES, VHOST_OBJECT_BYTES_MIN};
 use crate::policy::N_MATCHES;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// A pattern that is not known to take linear time.

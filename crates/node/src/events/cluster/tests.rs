@@ -7,7 +7,7 @@ use leveret_cluster::metadata::{MetadataEvent, TimedEvent};
 use leveret_engine::event::cluster::{ClusterEvent, ClusterEventInfo};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Table, Timestamp};
-use rand::Rng;
+use rand::RngExt;
 
 use super::outbox::{Outbox, PendingClusterEvent, WAITING_MAX};
 use crate::testing::World;

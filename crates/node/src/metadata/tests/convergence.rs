@@ -8,7 +8,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::ParameterValue;
 use leveret_engine::command::{ApplyTo, PolicySpec};
-use rand::Rng;
+use rand::RngExt;
 
 use super::*;
 use crate::testing::seeds;

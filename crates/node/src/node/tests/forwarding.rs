@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use leveret_engine::exchange::rules;
 use leveret_engine::queue::lookup::{Found, Lookup};
 use leveret_engine::{ConfirmOutcome, QueueId, Settlement, Value};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::testing::amqp::{bind, exchange, table};

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use leveret_engine::session::SessionClaim;
 use leveret_engine::{ConfirmOutcome, QueueId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::testing::{Client, Receiver, World, declare_with_sessions, seeds, send_to_session};
 

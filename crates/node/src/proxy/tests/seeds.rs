@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use leveret_engine::{Delivery, QueueId, Settlement};
 use leveret_frontend::Answer;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::testing::{Client, Cluster, bodies};
 

@@ -12,7 +12,7 @@ use leveret_engine::{
 use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker as _, Call};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::state::Leads;
 use crate::testing::{Cluster, NOW, bodies, durable};

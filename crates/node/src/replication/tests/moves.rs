@@ -8,7 +8,7 @@ use leveret_engine::record::send_id::SendId;
 use leveret_engine::view::{JobScope, Redrive, WorkbenchError};
 use leveret_engine::{Body, Command, ConfirmOutcome, NewRecord, QueueId, Settlement, Value};
 use leveret_frontend::contract::Broker as _;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{publish, text, wait_for_leader, wait_in_sync};
 use crate::testing::amqp::table;

@@ -7,7 +7,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_engine::parameter::ParameterValue;
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{mirrored, publish, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, Publisher, World, drain, get};

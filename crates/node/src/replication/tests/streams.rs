@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_engine::{Delivery, QueueId, Settlement, StreamOffset, Table, Value};
 use leveret_frontend::Answer;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{publish, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, Publisher, World};

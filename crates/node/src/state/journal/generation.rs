@@ -54,7 +54,7 @@ impl CurrentGeneration {
 
     pub(super) fn renew(&self, scope: Scope) {
         let next = |bits| Some(Generation(bits).renewed(scope).0);
-        _ = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, next);
+        _ = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, next);
     }
 }
 

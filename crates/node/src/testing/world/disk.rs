@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Wake, Waker};
 
 use leveret_store::MessageStore;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Event, World};
 use crate::commit::SealedGroup;
@@ -206,6 +206,7 @@ static READER: LazyLock<Waker> = LazyLock::new(|| Arc::new(Idle).into());
 
 struct Idle;
 
+#[expect(clippy::manual_noop_waker, reason = "see `READER`")]
 impl Wake for Idle {
     fn wake(self: Arc<Self>) {}
 }

@@ -5,7 +5,7 @@ use leveret_cluster::liveness::Controller;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
 use leveret_store::{MemoryStore, MessageStore};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Event, PADDED_EVERY_MS, SILENCE_MAX_MS, World};
 use crate::testing::Impairment;

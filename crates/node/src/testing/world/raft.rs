@@ -8,7 +8,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::{LogCommand, RaftStatus};
 use leveret_engine::Timestamp;
 use leveret_store::MessageStore;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Event, Process, World};
 use crate::health::SLOW_ROUND_TRIP;

@@ -4,7 +4,7 @@
 //! In the text form, such as `queue.declare queue=q durable arguments={x-max-length=I:1}`, fields
 //! that are zero, empty or false are omitted.
 
-#![expect(clippy::expect_used, reason = "an invalid script is a bug in the test")]
+#![allow(clippy::expect_used, reason = "an invalid script is a bug in the test")]
 
 use std::fmt::Write as _;
 

@@ -256,8 +256,10 @@ impl Log {
             self.bytes += record.body_len() as u64 + RECORD_OVERHEAD;
             let Some(section) = record.sections().get(SectionKind::MQTT_STORE) else { continue };
             let decoded = match section.version {
-                SECTION_VERSION => postcard::from_bytes(record.body().bytes()),
-                _ => Err(postcard::Error::DeserializeBadEncoding),
+                SECTION_VERSION => {
+                    postcard::from_bytes(record.body().bytes()).map_err(|error| error.to_string())
+                }
+                other => Err(format!("version {other} of the format is not known")),
             };
             match decoded {
                 Ok(LogRecord::Entry { base, .. }) if base < self.least_base => {}
@@ -414,7 +416,7 @@ fn append(
     confirm: Option<(ChannelKey, u64)>,
     broker: &mut impl Broker,
 ) {
-    let Ok(body) = postcard::to_allocvec(record).map(Bytes::from) else {
+    let Ok(body) = postcard::to_vec(record).map(Bytes::from) else {
         unreachable!("every record can be encoded");
     };
     let address = &[0, 0];

@@ -17,7 +17,7 @@ impl World {
 
     /// Appends an entry to the stream, as a node does that has seen no fence.
     pub(super) fn append_entry(&mut self, entry: Entry) {
-        let body = postcard::to_allocvec(&LogRecord::Entry { entry, base: 0 }).unwrap();
+        let body = postcard::to_vec(&LogRecord::Entry { entry, base: 0 }).unwrap();
         let stream = self.node.topology().queue("/", MQTT_STORE).unwrap().id;
         let section = Section { kind: SectionKind::MQTT_STORE, version: 1, content: &[] };
         self.node.set_sections(SectionsBuf::new(&[section]).unwrap().view());

@@ -41,7 +41,7 @@ fn check(file: &str, records: Vec<LogRecord>) {
     let encode = |(number, record): (usize, &LogRecord)| {
         let text = format!("{record:?}");
         let variant: String = text.chars().take_while(char::is_ascii_alphabetic).collect();
-        (format!("{number}.{variant}"), postcard::to_allocvec(record).unwrap())
+        (format!("{number}.{variant}"), postcard::to_vec(record).unwrap())
     };
     let encoded: Vec<_> = records.iter().enumerate().map(encode).collect();
     let golden = Golden::check(file, &encoded);

@@ -1,7 +1,7 @@
 //! Tests of the upgrade and the framing, over a stream in memory.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
 use super::decoder::{Decoder, End, Fault};

@@ -225,7 +225,7 @@ fn name(input: &str) -> IResult<&str, &str> {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     struct Fixed;
 

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
+use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 use super::dial::{PEM_BYTES_MAX, client_config, current_config};
 use super::*;
@@ -181,15 +181,14 @@ async fn tls_verifies_the_server_and_presents_an_encrypted_client_key() {
     let [server, client] = ["broker.test", "client.test"]
         .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
     let (key, cipher) = (client.signing_key.serialize_der(), [7; 16]);
-    let cipher = pkcs8::pkcs5::pbes2::Parameters::pbkdf2_sha256_aes128cbc(1, b"salt", &cipher);
+    let cipher = pkcs8::pkcs5::pbes2::Parameters::pbkdf2_sha256_aes128cbc(1, &[1; 64], &cipher);
     let key = pkcs8::PrivateKeyInfo::try_from(&key[..]).unwrap();
     let key = key.encrypt_with_params(cipher.unwrap(), "secret").unwrap();
     let key = pem::encode(&pem::Pem::new("ENCRYPTED PRIVATE KEY", key.as_bytes()));
     let (ca, key) = (files.write("ca", server.cert.pem()), files.write("key", key));
     let certificate = files.write("certificate", client.cert.pem());
 
-    let (provider, mut roots) =
-        (Arc::new(crypto::ring::default_provider()), RootCertStore::empty());
+    let (provider, mut roots) = (Arc::new(leveret_tls::ring_provider()), RootCertStore::empty());
     roots.add(client.cert.der().clone()).unwrap();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     let server_key = PrivatePkcs8KeyDer::from(server.signing_key.serialize_der());

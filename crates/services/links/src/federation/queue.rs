@@ -309,7 +309,7 @@ impl Lease {
             interval = self.interval();
             if let (0, Some(demand)) = (queue.n_messages, &mut self.demand) {
                 if demand.changed().await.is_err() {
-                    return pending().await;
+                    pending::<()>().await;
                 }
                 interval = RENEWAL_INTERVAL_MIN;
             }

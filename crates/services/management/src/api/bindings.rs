@@ -205,7 +205,7 @@ pub(super) async fn post(request: Request) -> ApiResult {
     app.propose(&caller, Command::Bind(spec)).await?;
     // rabbitmq: the location is relative to the request, and tools take its second segment
     let location = format!("{last_segment}/{}", utf8_percent_encode(&key, PATH_ESCAPES));
-    Ok((StatusCode::CREATED, [(header::LOCATION, location)]).into_response())
+    Ok((StatusCode::CREATED, [(header::LOCATION, location.into_bytes())]).into_response())
 }
 
 /// Sorts arguments by key, as the topology stores them, so that the hash matches.

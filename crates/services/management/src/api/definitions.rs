@@ -32,7 +32,7 @@ async fn reply_export(
 ) -> ApiResult {
     let mut response = LISTING.run(|| Ok(export()?.finish().begin())).await?;
     let name = query.download.as_ref().map(|name| format!("attachment; filename={name}"));
-    if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
+    if let Some(Ok(name)) = name.map(|name| HeaderValue::from_bytes(name.as_bytes())) {
         response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
     }
     Ok(response)

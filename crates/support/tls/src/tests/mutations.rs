@@ -7,7 +7,7 @@ use crate::revocation::list::List;
 use crate::testing::{ALL_NAMES, Holder, leaf, list_of, sections};
 use crate::{ClientVerifier, Verification, key_file, signed};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rcgen::PublicKeyData as _;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;

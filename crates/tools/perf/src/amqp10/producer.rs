@@ -8,7 +8,7 @@ use std::time::Instant;
 use leveret_amqp10::{DeliveryState, Head, Header, MapBuf, Properties, Role, put_data};
 use leveret_client::amqp10::{Event as Received, LinkOptions};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use super::{Connection, address};
 use crate::error::PerfError;

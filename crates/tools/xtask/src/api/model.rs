@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// The version of the format that this module and its siblings read.
-const FORMAT_VERSION: u64 = 57;
+const FORMAT_VERSION: u64 = 61;
 
 /// The distance between the ids of consecutive crates; no crate has as many items.
 const ID_STRIDE: u64 = 10_000_000;

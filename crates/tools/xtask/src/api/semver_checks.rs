@@ -12,7 +12,7 @@ use crate::process;
 const NAME: &str = "cargo-semver-checks";
 
 /// Must read the rustdoc JSON format of the toolchain in `rust-toolchain.toml`.
-const VERSION: &str = "0.51.0";
+const VERSION: &str = "0.52.0";
 
 /// Optimising the tool would take far longer than all its runs on one machine.
 const PROFILE: [&str; 3] = ["opt-level=0", "lto=false", "codegen-units=16"];

@@ -175,7 +175,7 @@ const LAYERS: &[Layer] = &[
         package: "leveret-tests",
         may_use: &[
             API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER,
-            AMQP10, CLIENT,
+            AMQP10, CLIENT, TLS,
         ],
         reason: "black-box tests and the simulator may see all that ships",
     },

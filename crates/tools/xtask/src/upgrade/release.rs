@@ -2,10 +2,8 @@
 //!
 //! A release must not be built in the current target directory: cargo may give the workspace's
 //! crates the same artifact names in both source trees, and could then take the release's for
-//! current ones. The build gets a directory of its own, which starts with copies of the compiled
-//! third-party dependencies. Cargo checks their fingerprints and rebuilds those that differ.
+//! current ones. The build gets a directory of its own, and shares only RocksDB's objects.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,12 +35,6 @@ pub(crate) const EARLIER: [Release; 3] = [
 /// The test targets whose executables a build keeps.
 const BLACK_BOX: &str = "black_box";
 const LAPIN: &str = "interop_lapin";
-
-/// The directories in which cargo keeps the intermediate files of a profile.
-const UNIT_DIRECTORIES: [&str; 3] = [".fingerprint", "build", "deps"];
-
-/// Paths per `cp` command, far below the system's limit on the length of arguments.
-const PATHS_PER_COPY: usize = 200;
 
 impl Release {
     /// Returns the cached build, after making it if necessary. If the git history lacks the
@@ -125,22 +117,21 @@ impl Build {
         self.folder.join("complete")
     }
 
-    /// Replaces the folder with the release's sources and the compiled dependencies.
+    /// Replaces the folder with the release's sources.
     fn lay_out(&self, checkout: &Checkout, commit: &str) -> anyhow::Result<()> {
         if self.folder.exists() {
             fs::remove_dir_all(&self.folder)?;
         }
         export(checkout.root(), commit, &self.source())?;
         use_profiles_of(checkout.root(), &self.source())?;
-        copy_dependencies(&checkout.target().join("debug"), &self.programs())?;
-        // The compiler wrapper keeps RocksDB's objects there, should the release rebuild them.
+        fs::create_dir_all(self.target())?;
+        // The compiler wrapper keeps RocksDB's objects there.
         let objects = checkout.target().join("rocksdb");
         fs::create_dir_all(&objects)?;
         Ok(std::os::unix::fs::symlink(objects, self.target().join("rocksdb"))?)
     }
 
     fn compile(&self) -> anyhow::Result<()> {
-        // The test targets select the features that the copied dependencies have.
         let mut cargo = self.cargo();
         cargo.args(["build", "--locked", "--workspace", "--lib", "--bin", "leveret"]);
         for (name, executable) in programs::build_tests(&mut cargo, [BLACK_BOX, LAPIN])? {
@@ -151,10 +142,9 @@ impl Build {
 
     /// Removes the intermediate files, which take gigabytes, and marks the build as complete.
     fn finish(&self) -> anyhow::Result<()> {
-        for directory in UNIT_DIRECTORIES {
-            fs::remove_dir_all(self.programs().join(directory))?;
-        }
-        for path in list(&self.programs())? {
+        fs::remove_dir_all(self.programs().join("build"))?;
+        for entry in fs::read_dir(self.programs())? {
+            let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "rlib") {
                 fs::remove_file(path)?;
             }
@@ -167,6 +157,9 @@ impl Build {
         let mut cargo = process::cargo(&self.source(), &[]);
         cargo.env("CARGO_TARGET_DIR", self.target()).env("CARGO_BUILD_BUILD_DIR", self.target());
         cargo.env("CARGO_INCREMENTAL", "0");
+        // The compiler denies lints that are newer than the release.
+        let flags = std::env::var("RUSTFLAGS").unwrap_or_default();
+        cargo.env("RUSTFLAGS", format!("{flags} --cap-lints=allow"));
         cargo
     }
 }
@@ -194,53 +187,7 @@ fn export(root: &Path, commit: &str, source: &Path) -> anyhow::Result<()> {
     Ok(fs::remove_file(archive)?)
 }
 
-/// Copies the artifacts of third-party packages between profile directories, with their
-/// modification times, which are part of cargo's fingerprints. Hard links would not be safe: cargo
-/// rewrites some of these files in place.
-fn copy_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
-    // Cargo holds this lock while it writes to the directory.
-    let _idle = lock(&from.join(".cargo-lock"))?;
-    let units = list(&from.join(".fingerprint"))?;
-    let third_party = units.iter().filter(|unit| !file_name(unit).starts_with("leveret"));
-    let hashes: BTreeSet<_> = third_party.filter_map(|unit| unit_hash(unit)).collect();
-    for directory in UNIT_DIRECTORIES {
-        let mut paths = list(&from.join(directory))?;
-        paths.retain(|path| unit_hash(path).is_some_and(|hash| hashes.contains(hash)));
-        let destination = to.join(directory);
-        fs::create_dir_all(&destination)?;
-        for paths in paths.chunks(PATHS_PER_COPY) {
-            let status =
-                process::command("cp").arg("-pR").args(paths).arg(&destination).status()?;
-            anyhow::ensure!(
-                status.success(),
-                "cannot copy to {} ({status})",
-                destination.display()
-            );
-        }
-    }
-    Ok(())
-}
-
-/// The entries of a directory; none if it is missing, which only makes the build take longer.
-fn list(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    if !directory.is_dir() {
-        return Ok(Vec::new());
-    }
-    fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
-}
-
-fn file_name(path: &Path) -> &str {
-    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
-}
-
-/// The hash by which cargo names a compilation unit: `HASH` in `serde-HASH` and in
-/// `libserde-HASH.rlib`.
-fn unit_hash(path: &Path) -> Option<&str> {
-    let (_, hash) = file_name(path).split('.').next()?.rsplit_once('-')?;
-    Some(hash)
-}
-
-/// Gives the release the profiles of the checkout, with which the copied dependencies were built.
+/// Gives the release the profiles of the checkout, with which RocksDB's objects were built.
 /// Its own crates are not optimised: that would take most of the build's time, and the tests' load
 /// is light.
 fn use_profiles_of(root: &Path, source: &Path) -> anyhow::Result<()> {
@@ -268,38 +215,6 @@ mod tests {
             std::env::temp_dir().join(format!("leveret-xtask-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         path
-    }
-
-    #[test]
-    fn only_third_party_artifacts_are_copied_and_keep_their_times() {
-        let root = temporary("copy");
-        let (from, to) = (root.join("from"), root.join("to"));
-        let copied = [
-            ".fingerprint/md-5-aa/lib",
-            "deps/libmd5-aa.rlib",
-            "deps/md5-aa.d",
-            ".fingerprint/ring-bb/run",
-            "build/ring-bb/output",
-        ];
-        let skipped = [
-            ".fingerprint/leveret-node-cc/lib",
-            "deps/libleveret_node-cc.rlib",
-            ".fingerprint/leveret-tests-dd/test",
-            "deps/black_box-dd",
-        ];
-        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
-        for name in copied.iter().chain(&skipped) {
-            fs::create_dir_all(from.join(name).parent().unwrap()).unwrap();
-            File::create(from.join(name)).unwrap().set_modified(time).unwrap();
-        }
-        copy_dependencies(&from, &to).unwrap();
-        for name in copied {
-            assert_eq!(fs::metadata(to.join(name)).unwrap().modified().unwrap(), time, "{name}");
-        }
-        for name in skipped {
-            assert!(!to.join(name).exists(), "{name}");
-        }
-        fs::remove_dir_all(root).unwrap();
     }
 
     #[test]

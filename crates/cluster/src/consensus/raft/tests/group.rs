@@ -21,7 +21,7 @@ use openraft::raft::{
 use openraft::{BasicNode, Membership, OptionalSend, Raft, RaftMetrics, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{NOW, TestStore, declare, first, open};
 use crate::consensus::encoding::{self, Batch, StampedEntry, StoredLogId, StoredVote};

@@ -7,7 +7,7 @@ use leveret_model::command::{Creation, Pause, PauseSpec, PolicySpec, QueueChange
 use leveret_model::queue_meta::history::FormerArguments;
 use leveret_model::{QueueId, Value};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::replay::{apply, fixture_path};
 use super::*;
@@ -42,7 +42,7 @@ fn record_the_log_of_this_level() {
     samples.into_iter().for_each(|command| walk.change_topology(command));
     walk.run_until(N_ENTRIES);
     let states: String = walk.lines.chunks(10).map(|line| line.join(" ") + "\n").collect();
-    std::fs::write(&paths[0], postcard::to_extend(&walk.batches, Vec::new()).unwrap()).unwrap();
+    std::fs::write(&paths[0], postcard::to_vec(&walk.batches).unwrap()).unwrap();
     std::fs::write(&paths[1], states).unwrap();
 }
 

@@ -26,7 +26,7 @@ use self::episodes::{EPISODES, SKEWS_MS};
 use self::world::World;
 use super::*;
 use crate::bugs::Regression;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The number of episodes in one run.
 const N_EPISODES: usize = 5;

@@ -5,7 +5,7 @@ use super::content::Op;
 use super::world::{Event, Packet, World, id_of, index_of};
 use crate::ids::{Epoch, ProducerId};
 use crate::replication::{Duplicates, PublishRange};
-use rand::Rng;
+use rand::RngExt;
 
 /// The most unconfirmed publishes per client.
 const WINDOW: usize = 20;

@@ -48,7 +48,7 @@ fn encode(kind: u8, ids: impl Iterator<Item = Id>) -> Arc<[u8]> {
 }
 
 fn decode(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks_exact(4).map(|four| u32::from_be_bytes(four.try_into().unwrap())).collect()
+    bytes.as_chunks().0.iter().map(|four| u32::from_be_bytes(*four)).collect()
 }
 
 impl Content {
@@ -121,7 +121,7 @@ impl Content {
 
     pub(super) fn from_bytes(applied: OpIndex, bytes: &[u8]) -> Self {
         let mut content = Self { applied, ..Self::default() };
-        for three in decode(bytes).chunks_exact(3) {
+        for three in decode(bytes).as_chunks::<3>().0 {
             let position = (OpIndex(three[0].into()), three[1]);
             content.live.insert(position, three[2]);
             content.positions.insert(three[2], position);

@@ -5,7 +5,7 @@
 use super::world::{Event, World, id_of, index_of};
 use crate::ids::DataDirId;
 use crate::metadata::ClusterCommand;
-use rand::Rng;
+use rand::RngExt;
 
 /// The faults in progress.
 #[derive(Debug, Default)]

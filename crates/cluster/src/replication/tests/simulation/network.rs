@@ -1,7 +1,7 @@
 //! The simulated network: one connection per direction between each pair of nodes. Packets are
 //! delayed but stay in order, and those in flight are lost when a connection breaks.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// The connections between all nodes.

@@ -12,7 +12,7 @@ use crate::replication::{
     Effects, NextPart, Replica, ReplicaEvent, SnapshotRead, Write, WriteKind,
 };
 use leveret_model::{OpIndex, Timestamp};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

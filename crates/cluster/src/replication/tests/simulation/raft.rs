@@ -9,7 +9,7 @@ use crate::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, NodeRole,
 };
 use leveret_model::{Applied, QueueMeta};
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 
 /// The committed states and the Raft leader.

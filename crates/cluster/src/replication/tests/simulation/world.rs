@@ -14,7 +14,7 @@ use crate::replication::ReplicaMessage;
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
 use leveret_model::{ParameterValue, QueueId, Table, Timestamp};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 

@@ -1,6 +1,6 @@
 //! The random actions of clients.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::coverage::Milestone;

@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The most actions and faults per run.
 pub(super) const STEPS: usize = 150;

@@ -6,7 +6,7 @@
 use std::task::Poll;
 
 use leveret_engine::{QueueId, QueueKind};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::actions::{Action, Aim};

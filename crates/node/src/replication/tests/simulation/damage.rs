@@ -11,7 +11,7 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, QueueKind, StreamOffset, Value};
 use leveret_store::{ChunkIndex, ChunkKey};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::Run;

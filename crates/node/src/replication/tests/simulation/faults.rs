@@ -3,7 +3,7 @@
 use leveret_cluster::admission::joining::{Replacement, replacement};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeRole};
 use leveret_engine::QueueId;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::actions::{Action, Aim};
@@ -159,7 +159,7 @@ impl Run {
         let [at, other] = match ends.filter(|(leader, origin)| leader != origin) {
             Some((leader, origin)) if random.random_ratio(2, 3) => [leader, origin],
             Some((leader, origin)) => [origin, leader],
-            None => members.choose_multiple_array(random).unwrap_or([members[0]; 2]),
+            None => members.sample_array(random).unwrap_or([members[0]; 2]),
         };
         let ms = FAULT_MS_MAX >> random.random_range(0..6);
         let faults = &self.scene.plan.faults.mix;

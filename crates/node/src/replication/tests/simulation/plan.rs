@@ -15,7 +15,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::metadata::NodeRole;
 use leveret_frontend::memory::MemoryLimits;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 pub(super) use self::exchanges::{ExchangeKind, ExchangePlan};

@@ -2,7 +2,7 @@
 //! queue then keeps to its new limit (H1).
 
 use leveret_engine::QueueId;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use super::coverage::Milestone;

@@ -4,7 +4,7 @@
 
 use leveret_cluster::liveness::FENCE_AFTER_MS;
 use leveret_cluster::metadata::PromotionPolicy;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;

@@ -4,7 +4,7 @@
 use leveret_cluster::metadata::{ClusterCommand, NodeRole, QueueAssignment, SyncMode};
 use leveret_engine::QueueId;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::faults::Fault;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use leveret_engine::view::Registry;
-use rand::Rng;
+use rand::RngExt;
 
 use super::actions::{Action, Aim, N_DECLARING_SEATS, declare_and_bind};
 use super::case::{Case, STEPS};

@@ -8,7 +8,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::liveness::REPLACE_AFTER_MS;
 use leveret_cluster::metadata::{ClusterCommand, Metadata, NodeRole};
 use leveret_engine::QueueId;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::recovery::RECOVERY_MS;

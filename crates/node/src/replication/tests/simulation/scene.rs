@@ -58,10 +58,10 @@ impl Scene {
         (world.traces, world.reclaims, world.reports_health) =
             (traces, true, plan.faults.pause_nodes);
         world.start_ms = plan.faults.start_ms;
-        for queue in 0..plan.shared_queues().end {
-            let policy = plan.queues[queue].policy(None, plan.queues[queue].bounds);
+        for queue in &plan.queues[..plan.shared_queues().end] {
+            let policy = queue.policy(None, queue.bounds);
             if !policy.is_empty() {
-                world.change_policy(&plan.queues[queue].name, &policy);
+                world.change_policy(&queue.name, &policy);
             }
         }
         let bystanders = &plan.queues[plan.bystander_queue()];

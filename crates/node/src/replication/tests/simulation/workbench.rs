@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use leveret_engine::QueueId;
 use leveret_engine::browse::{Cursor, MessageId, Selection};
 use leveret_engine::view::{Scan, WorkbenchError};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;
@@ -100,7 +100,7 @@ impl Workbench {
     /// Deletes or holds a few of the messages that were ever seen in a queue.
     fn choose(&mut self, scene: &mut Scene, machine: usize, (queue, id): (usize, QueueId)) {
         let random = &mut scene.world.random;
-        let ids = Vec::from_iter(self.ids[&queue].choose_multiple(random, 3).copied());
+        let ids = Vec::from_iter(self.ids[&queue].sample(random, 3).copied());
         let deletes = random.random();
         let mut messages = self.scan(scene, machine, (queue, id), Some(&ids)).unwrap_or_default();
         let Some(era) = messages.first().map(|(message, _)| message.cursor.era) else { return };

@@ -8,7 +8,7 @@
 use aes::{Aes128, Aes192, Aes256};
 use blowfish::Blowfish;
 use cbc::cipher::block_padding::NoPadding;
-use cbc::cipher::{BlockDecryptMut, BlockEncrypt as _, KeyInit as _, KeyIvInit};
+use cbc::cipher::{BlockCipherEncrypt as _, BlockModeDecrypt, KeyInit as _, KeyIvInit};
 use des::TdesEde3;
 use ring::pbkdf2;
 use std::num::NonZeroU32;
@@ -83,7 +83,7 @@ impl Scheme {
         }
     }
 
-    fn decrypt_with<D: KeyIvInit + BlockDecryptMut>(
+    fn decrypt_with<D: KeyIvInit + BlockModeDecrypt>(
         &self,
         passphrase: &[u8],
         value: &[u8],
@@ -93,7 +93,7 @@ impl Scheme {
         let mut key = vec![0; D::key_size()];
         pbkdf2::derive(self.hash, self.iterations, salt, passphrase, &mut key);
         let decryptor = D::new_from_slices(&key, vector).ok()?;
-        without_padding(&decryptor.decrypt_padded_vec_mut::<NoPadding>(ciphertext).ok()?)
+        without_padding(&decryptor.decrypt_padded_vec::<NoPadding>(ciphertext).ok()?)
     }
 
     /// In CFB mode, each block is masked with the encryption of the one before it. The first block

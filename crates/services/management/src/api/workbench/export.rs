@@ -40,7 +40,7 @@ pub(in crate::api) async fn get(request: Request) -> ApiResult {
     }
     let lines = Lines { export, page: first.into_body(), splitter: Splitter::default() };
     let body = download::to_body(Box::new(lines));
-    let headers = [(CONTENT_TYPE, JSON_LINES.to_owned()), (CONTENT_DISPOSITION, file)];
+    let headers = [(CONTENT_TYPE, JSON_LINES.as_bytes()), (CONTENT_DISPOSITION, file.as_bytes())];
     Ok((headers, body).into_response())
 }
 

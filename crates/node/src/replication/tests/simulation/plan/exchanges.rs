@@ -1,7 +1,7 @@
 //! The exchanges of a run.
 
 use leveret_engine::Table;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::replication::tests::simulation::case::Draws;
 use crate::testing::amqp::table;

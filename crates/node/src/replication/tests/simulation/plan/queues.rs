@@ -2,7 +2,7 @@
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Table, Value};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -2,7 +2,7 @@
 
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::{QueueId, Value};
-use rand::Rng;
+use rand::RngExt;
 
 use super::Line;
 use crate::replication::tests::simulation::coverage::Milestone;

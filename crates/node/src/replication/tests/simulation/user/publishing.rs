@@ -1,7 +1,7 @@
 //! [`Publishing`]: a client's publishes and transactions.
 
 use leveret_engine::Table;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{KEY, Line};
