@@ -136,6 +136,9 @@ impl Output {
         for part in self.shared.iter_mut().filter(|part| part.small_bytes > 0) {
             part.bytes = Bytes::copy_from_slice(&part.bytes);
         }
+        if let Some(withheld) = &self.withheld {
+            withheld.copy_small_bodies();
+        }
     }
 
     /// Counts bytes that a protocol without a wire format holds for its client, so that the same
