@@ -23,6 +23,7 @@ pub mod ops;
 pub mod paging;
 pub(super) mod peek;
 pub mod recovery;
+mod returns;
 pub(crate) mod slice;
 pub(super) mod slot;
 pub mod sparse;

@@ -196,15 +196,10 @@ impl StateSources<'_> {
                 ChunkScope::Own => write_entries(level, out),
                 ChunkScope::AnyReplica => put_varint(out, 0),
             }
-            let returns = || level.marks.iter().flat_map(|marks| marks.all_returns()).collect();
-            let counts: Vec<_> = folded.counts.take().unwrap_or_else(returns);
-            put_varint(out, counts.len() as u64);
-            let mut before = 0;
-            for (position, returns) in counts {
-                put_varint(out, position - before);
-                put_varint(out, returns.all.into());
-                put_varint(out, returns.failed.into());
-                before = position;
+            match (folded.counts.take(), &level.marks) {
+                (Some(counts), _) => write_counts(counts.len(), counts, out),
+                (None, Some(marks)) => write_counts(marks.n_returned(), marks.all_returns(), out),
+                (None, None) => put_varint(out, 0),
             }
             write_parked(level, out);
             match chunks {
@@ -232,6 +227,22 @@ pub(in crate::queue) fn note_logged_chunk(messages: &mut Messages, block: &Logge
     let bodies = bodies.as_ref().and_then(location);
     if let Some(level) = messages.level_mut(first.level()) {
         level.note_logged_chunk(first.index(), *n, ChunkLocation { gcn, at, len, bodies });
+    }
+}
+
+/// Writes the return counts of `n` ascending positions.
+fn write_counts(
+    n: usize,
+    counts: impl IntoIterator<Item = (u64, ReturnCounts)>,
+    out: &mut Vec<u8>,
+) {
+    put_varint(out, n as u64);
+    let mut before = 0;
+    for (position, returns) in counts {
+        put_varint(out, position - before);
+        put_varint(out, returns.all.into());
+        put_varint(out, returns.failed.into());
+        before = position;
     }
 }
 

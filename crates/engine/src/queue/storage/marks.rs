@@ -3,6 +3,7 @@
 
 use crate::queue::storage::annotations::Annotations;
 use crate::queue::storage::ops::{DropReason, ReturnCause, ReturnCounts};
+use crate::queue::storage::returns::ReturnRuns;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ pub(in crate::queue) struct Marks {
     /// Live positions with a failed delivery, through `basic.reject` or a closed channel.
     pub(super) failed: RangeSet,
     /// The counts of logged `Return` ops for each live position. Durable.
-    returns: BTreeMap<u64, ReturnCounts>,
+    returns: ReturnRuns,
     /// The part of those failures that happened in other queues. Durable from format 2 on.
     inherited: BTreeMap<u64, u32>,
     /// Live positions of dead letters that their targets have not confirmed. Durable.
@@ -34,7 +35,7 @@ impl Marks {
         self.redelivered_below == 0
             && self.redelivered.is_empty()
             && self.failed.is_empty()
-            && self.returns.is_empty()
+            && self.n_returned() == 0
             && self.delayed.is_empty()
             && self.annotations.is_empty()
             && self.held.is_empty()
@@ -45,10 +46,15 @@ impl Marks {
         self.delayed.len()
     }
 
+    /// Returns the number of positions with return counts.
+    pub(super) fn n_returned(&self) -> usize {
+        self.returns.n_positions() as usize
+    }
+
     /// Returns the number of entries that a checkpoint stores.
     pub(super) fn n_durable(&self) -> usize {
         let n_dead: usize = self.dead.iter().map(|(_, dead)| dead.n_ranges()).sum();
-        self.delayed.len() + self.returns.len() + self.inherited.len() + n_dead
+        self.delayed.len() + self.n_returned() + self.inherited.len() + n_dead
     }
 
     /// Parks positions as dead letters.
@@ -202,26 +208,23 @@ impl Marks {
             self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         }
         self.annotations.forget(&range);
-        while let Some((at, _)) = self.returns.range(range.clone()).next() {
-            let at = *at;
-            self.returns.remove(&at);
-            self.inherited.remove(&at);
+        if !self.inherited.is_empty() {
+            self.inherited.extract_if(range.clone(), |_, _| true).for_each(drop);
         }
+        self.returns.remove(range);
     }
 
     /// Counts one more return of each position.
     pub(super) fn count_return(&mut self, range: Range<u64>, from: ReturnCause) {
-        for at in range {
-            self.returns.entry(at).or_default().count(from);
-            if from == ReturnCause::OtherQueue {
-                *self.inherited.entry(at).or_default() += 1;
-            }
+        self.returns.count(range.clone(), from);
+        if from == ReturnCause::OtherQueue {
+            range.for_each(|at| *self.inherited.entry(at).or_default() += 1);
         }
     }
 
     /// Sets the return counts of a position.
     pub(super) fn set_returns(&mut self, at: u64, returns: ReturnCounts) {
-        self.returns.insert(at, returns);
+        self.returns.set(at..at.saturating_add(1), returns);
     }
 
     /// Sets how many failures of a position happened in other queues.
@@ -244,7 +247,12 @@ impl Marks {
 
     /// Removes the durable marks of positions outside `live`.
     pub(super) fn retain_live(&mut self, live: &RangeSet) {
-        self.returns.retain(|at, _| live.contains(*at));
+        let mut gap_start = 0;
+        for range in live.iter() {
+            self.returns.remove(gap_start..range.start);
+            gap_start = range.end;
+        }
+        self.returns.remove(gap_start..u64::MAX);
         self.inherited.retain(|at, _| live.contains(*at));
         self.delayed.retain(|at, _| live.contains(*at));
         self.annotations.remove(0..u64::MAX, |at| !live.contains(at));
@@ -265,21 +273,13 @@ impl Marks {
 
     /// Returns the return counts of position `at`.
     pub(in crate::queue) fn returns(&self, at: u64) -> ReturnCounts {
-        self.returns.get(&at).copied().unwrap_or_default()
+        self.returns.get(at).unwrap_or_default()
     }
 
     /// Returns the end of the leading run of `range` with equal return counts, and those counts.
     pub(in crate::queue) fn equal_returns(&self, range: Range<u64>) -> (u64, ReturnCounts) {
-        let mut counted = self.returns.range(range.clone());
-        match counted.next() {
-            None => (range.end, ReturnCounts::default()),
-            Some((at, _)) if *at > range.start => (*at, ReturnCounts::default()),
-            Some((_, returns)) => {
-                let behind = (range.start + 1..).zip(counted);
-                let equal = behind.take_while(|(at, next)| *next == (at, returns)).count();
-                (range.start + 1 + equal as u64, *returns)
-            }
-        }
+        let (end, returns) = self.returns.leading(range);
+        (end, returns.unwrap_or_default())
     }
 
     /// Returns the end of the leading run of `range` with an equal number of failed deliveries, and
@@ -292,7 +292,7 @@ impl Marks {
 
     /// Returns all recorded return counts, lowest position first.
     pub(in crate::queue) fn all_returns(&self) -> impl Iterator<Item = (u64, ReturnCounts)> + '_ {
-        self.returns.iter().map(|(at, returns)| (*at, *returns))
+        self.returns.iter().flat_map(|(range, returns)| range.map(move |at| (at, returns)))
     }
 }
 
