@@ -5,6 +5,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -115,6 +116,10 @@ pub struct WithheldSet {
     /// Whether [`Withheld::fits`] has refused some.
     awaits_room: bool,
 }
+
+// `Output` promises these. A panic ends the connection, which is the only user of the locks.
+impl UnwindSafe for WithheldSet {}
+impl RefUnwindSafe for WithheldSet {}
 
 impl WithheldSet {
     /// Adds an empty one, which counts until its last clone is dropped.
