@@ -130,6 +130,7 @@ fn automaton_weight(expr: &Expr) -> Count {
 }
 
 /// Returns the weighted number of automata of a part that runs on the backtracking machine.
+#[inline(never)]
 fn automata(expr: &Expr) -> Count {
     match expr {
         Expr::Literal { casei: true, .. } | Expr::Delegate { .. } => ONE,
@@ -159,6 +160,8 @@ fn automata(expr: &Expr) -> Count {
 }
 
 /// Like [`automata`], for a part whose regular pieces may also be compiled whole.
+// rustc 1.100 would inline the two into each other without end in a release build.
+#[inline(never)]
 fn nested_automata(expr: &Expr) -> Count {
     if is_regular(expr) {
         return automata(expr).max(automaton_weight(expr));
