@@ -12,6 +12,10 @@ use crate::limits::ROUTED_PER_TURN_MAX;
 /// The most bytes that the fan-outs of a turn's input copy, however much room the node has.
 const COPIED_BYTES_MAX: usize = 8 << 20;
 
+/// The bytes of stored input that cost as much as one routed message. A turn then converts as much
+/// as one read from a socket brings.
+const INPUT_BYTES_PER_MESSAGE: u64 = 16;
+
 /// Counts routed messages, once per target queue, and their copies against the current turn.
 #[derive(Debug, Default)]
 pub struct TurnBudget {
@@ -51,6 +55,13 @@ impl TurnBudget {
     #[inline]
     pub fn await_turn_if_spent(&self, channel: ChannelKey, broker: &mut impl Broker) -> bool {
         self.remaining() == 0 && broker.await_turn(channel)
+    }
+
+    /// Counts input of an earlier read that this turn decodes.
+    #[doc(hidden)]
+    pub fn spend_on_input(&mut self, bytes: usize) {
+        let cost = bytes as u64 / INPUT_BYTES_PER_MESSAGE;
+        self.turn_ends_at = self.turn_ends_at.saturating_sub(cost);
     }
 
     #[inline]

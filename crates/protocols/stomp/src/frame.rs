@@ -136,6 +136,10 @@ impl StoredFrame {
     pub(crate) fn n_bytes(&self) -> usize {
         self.lines.len() + self.body.len()
     }
+
+    pub(crate) fn header_bytes(&self) -> usize {
+        self.lines.len()
+    }
 }
 
 pub(crate) fn parse_number<T: FromStr>(text: &[u8]) -> Option<T> {

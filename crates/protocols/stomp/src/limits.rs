@@ -5,7 +5,7 @@
 /// AMQP consumer's frame of the default size.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// The headers of a frame; more close the connection. Finding repeated ones takes quadratic time.
+/// The headers of a frame; more close the connection. It bounds the work per frame.
 pub(crate) const HEADERS_MAX: usize = 256;
 
 /// The bytes of all open transactions of a connection, as for an AMQP channel; more close it.

@@ -1,15 +1,14 @@
-//! Converts between headers and AMQP 0-9-1 properties. A message without escapes in its headers
-//! costs no allocation in either direction.
+//! Converts between headers and AMQP 0-9-1 properties. A message with few headers and no
+//! escapes costs no allocation in either direction.
 // rabbitmq: STOMP plugin, message properties
 
 use std::borrow::Cow;
 
 use leveret_amqp10::mqtt::parse_exchange_address;
 use leveret_amqp10_records::exact_texts;
-use leveret_codec::{
-    Properties, PropertiesWriter, SHORT_STRING_MAX, TableView, TableWriter, ValueView,
-};
+use leveret_codec::{Properties, PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
 use leveret_model::record::sections::Sections;
+use smallvec::SmallVec;
 
 use crate::destination::{PREFIXES, REPLY_QUEUE};
 use crate::fault::{Fault, Outcome};
@@ -42,6 +41,9 @@ const RESERVED: [&str; 7] = [
     "subscription",
     "user-id",
 ];
+
+/// The number of other headers up to which a SEND needs no allocation.
+const INLINE_NAMES: usize = 16;
 
 /// Buffers for the properties of a SEND.
 #[derive(Debug, Default)]
@@ -101,6 +103,8 @@ impl PropertiesEncoder {
     /// repeated headers the first counts.
     fn sort_headers<'f>(&mut self, frame: Frame<'f>) -> Outcome<[Option<Cow<'f, [u8]>>; 12]> {
         let mut values = [const { None }; PROPERTIES.len()];
+        // The names in the table, sorted.
+        let mut names = SmallVec::<[Cow<'f, [u8]>; INLINE_NAMES]>::new();
         self.table.clear();
         for (name, value) in frame.headers() {
             if let Some(at) = PROPERTIES.iter().position(|known| known.as_bytes() == &*name) {
@@ -118,8 +122,11 @@ impl PropertiesEncoder {
                     "Invalid header",
                     "A header's name has at most 255 bytes",
                 ));
-            } else if &*name != b"destination" && TableView::new(&self.table).get(&name).is_none() {
-                TableWriter::new(&mut self.table).string(name, value);
+            } else if &*name != b"destination"
+                && let Err(at) = names.binary_search(&name)
+            {
+                TableWriter::new(&mut self.table).string(&name, value);
+                names.insert(at, name);
             }
         }
         Ok(values)

@@ -269,7 +269,10 @@ impl StompSession {
 
     fn run<B: Broker>(&mut self, op: &Op, cx: &mut Context<'_, B>, out: &mut Output) -> Outcome {
         let (call, wait) = match op {
-            Op::Send(frame) => return self.send(frame.view(), cx),
+            Op::Send(frame) => {
+                cx.client.budget.spend_on_input(frame.header_bytes());
+                return self.send(frame.view(), cx);
+            }
             Op::Publish(frame) => {
                 let header = destination::header(frame.view())?;
                 let reply_queue = self.reply_queue(frame.view())?.and_then(Result::ok);

@@ -6,7 +6,7 @@ use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Broker as _, Event, Protocol as _};
 use leveret_frontend::limits::{DRAIN_SILENCE_MS, PAUSED_HEARTBEAT_MS};
-use leveret_frontend::{ConnectionEnd, Peer};
+use leveret_frontend::{ConnectionEnd, Output, Peer};
 use leveret_model::{Body, Command, NewRecord, QueueDeclare};
 use leveret_settings::values::ByteSize;
 
@@ -328,6 +328,33 @@ fn commit_over_several_turns_keeps_its_order_and_settles_last() {
     assert_eq!(world.counts("q"), Some((0, 1)));
     assert_eq!(world.next_turn(), ["MESSAGE 3", "RECEIPT c"]);
     assert_eq!(world.counts("q"), Some((0, 0)));
+}
+
+#[test]
+fn commit_converts_no_more_headers_per_turn_than_a_read_brings() {
+    const N_FRAMES: u64 = 100;
+    let mut world = World::connected();
+    world.declare("q", &[]);
+    world.ask(&["BEGIN transaction:t"]);
+    let send = format!("SEND transaction:t destination:q note:{}", "x".repeat(32_000));
+    world.ask(&[send.as_str(); N_FRAMES as usize]);
+    let (commit, now) = (frame("COMMIT transaction:t receipt:c", ""), world.node.now);
+    world.connection.receive(commit.as_bytes(), now, &mut world.node, &mut Output::new());
+    let n_converted = world.connection.counters().routed;
+    assert!((1..=9).contains(&n_converted), "{n_converted}");
+    assert_eq!(summary(&world.ask(&[])), ["RECEIPT c"]);
+    assert_eq!(world.counts("q"), Some((N_FRAMES, 0)));
+}
+
+#[test]
+fn first_of_repeated_headers_counts_among_many_and_through_escapes() {
+    let mut world = World::connected();
+    world.ask(&["SUBSCRIBE id:s destination:q"]);
+    let headers = |value| String::from_iter((0..100).rev().map(|n| format!(" h{n}:{value}")));
+    let send = format!("SEND destination:q a\\rb:1{}{} a\rb:2", headers(1), headers(2));
+    let message = world.ask(&[&send]).remove(0);
+    let expected = format!("\na\\rb:1{}\ncontent-length:", headers(1).replace(' ', "\n"));
+    assert!(message.contains(&expected), "{message}");
 }
 
 #[test]
