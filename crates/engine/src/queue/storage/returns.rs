@@ -19,16 +19,21 @@ impl ReturnRuns {
     }
 
     pub(super) fn get(&self, at: u64) -> Option<ReturnCounts> {
-        let (_, (end, counts)) = self.runs.range(..=at).next_back()?;
-        (*end > at).then_some(*counts)
+        self.run_at(at).map(|(_, counts)| counts)
     }
 
     /// Returns the end of the leading run of `range`, and its counts if it has any.
     pub(super) fn leading(&self, range: Range<u64>) -> (u64, Option<ReturnCounts>) {
-        match self.runs.range(..=range.start).next_back() {
-            Some((_, (end, counts))) if *end > range.start => (range.end.min(*end), Some(*counts)),
-            _ => (self.runs.range(range.clone()).next().map_or(range.end, |(at, _)| *at), None),
+        match self.run_at(range.start) {
+            Some((end, counts)) => (range.end.min(end), Some(counts)),
+            None => (self.runs.range(range.clone()).next().map_or(range.end, |(at, _)| *at), None),
         }
+    }
+
+    /// Returns the end and the counts of the run that contains a position.
+    fn run_at(&self, at: u64) -> Option<(u64, ReturnCounts)> {
+        let (_, run) = self.runs.range(..=at).next_back()?;
+        Some(*run).filter(|(end, _)| *end > at)
     }
 
     /// Returns all runs, lowest first.
