@@ -272,7 +272,8 @@ fn decode_sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, Forma
 /// Encodes a log entry.
 pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, FormatError> {
     let version = if let EntryBody::Changes(batch) = body { batch.version() } else { VERSION };
-    let mut out = append(&log_id, vec![version])?;
+    let mut out = vec![version];
+    postcard::to_extend(&log_id, &mut out)?;
     match body {
         EntryBody::Blank => out.push(BLANK),
         EntryBody::Changes(batch) => {
@@ -306,7 +307,9 @@ pub(super) fn read_entry(bytes: &[u8]) -> Result<(StoredLogId, EntryBody), Forma
 
 /// Encodes a small value, such as a vote.
 pub(super) fn value<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
-    append(value, vec![VERSION])
+    let mut out = vec![VERSION];
+    postcard::to_extend(value, &mut out)?;
+    Ok(out)
 }
 
 pub(super) fn read_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
@@ -332,8 +335,10 @@ impl SnapshotWriter {
     }
 
     pub(super) fn push(&mut self, command: TopologyCommand) {
-        if let Ok(out) = &mut self.out {
-            self.out = encode_command(command, self.level, std::mem::take(out));
+        if let Ok(out) = &mut self.out
+            && let Err(error) = encode_command(command, self.level, out)
+        {
+            self.out = Err(error);
         }
     }
 
@@ -366,18 +371,15 @@ fn encode_snapshot_head(
 fn encode_command(
     command: TopologyCommand,
     level: FeatureLevel,
-    out: Vec<u8>,
-) -> Result<Vec<u8>, FormatError> {
+    out: &mut Vec<u8>,
+) -> Result<(), FormatError> {
     if legacy::has_older_forms(level) {
         let older = command.into_legacy().map_err(|it| FormatError::TooNew(it.to_string()))?;
-        return append(&older, out);
+        postcard::to_extend(&older, out)?;
+    } else {
+        postcard::to_extend(&command, out)?;
     }
-    append(&command, out)
-}
-
-fn append(value: &(impl Serialize + ?Sized), mut out: Vec<u8>) -> Result<Vec<u8>, FormatError> {
-    postcard::to_extend(value, &mut out)?;
-    Ok(out)
+    Ok(())
 }
 
 /// Encodes a whole state as a snapshot.
