@@ -48,9 +48,16 @@ pub struct Reassembly {
     payload: Vec<u8>,
 }
 
-/// The fragments do not make a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvalidFragments;
+/// Why fragments do not make a frame.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidFragments {
+    /// They announce this many bytes.
+    #[error("{0} bytes exceed the maximum size of a frame")]
+    TooLarge(usize),
+    /// The decoder has rejected their bytes with this text.
+    #[error("{0}")]
+    Malformed(String),
+}
 
 impl Reassembly {
     /// Adds a fragment, and returns the frame that it completes. The rest of a frame that began on
@@ -60,7 +67,7 @@ impl Reassembly {
     /// The fragments do not make a frame.
     pub fn add(&mut self, fragment: &Fragment) -> Result<Option<Frame>, InvalidFragments> {
         if fragment.total_bytes > PAYLOAD_BYTES_MAX {
-            return Err(InvalidFragments);
+            return Err(InvalidFragments::TooLarge(fragment.total_bytes));
         }
         if fragment.offset == 0 {
             self.payload = Vec::with_capacity(fragment.total_bytes);
@@ -74,7 +81,7 @@ impl Reassembly {
         }
         postcard::from_bytes(&std::mem::take(&mut self.payload))
             .map(Some)
-            .map_err(|_| InvalidFragments)
+            .map_err(|error| InvalidFragments::Malformed(error.to_string()))
     }
 }
 

@@ -461,8 +461,8 @@ impl Peers {
     /// Adds a fragment from a peer, and returns the frame that it completes.
     pub(crate) fn reassemble(&self, from: NodeId, fragment: &Fragment) -> Option<Frame> {
         // Each fragment has passed its checksum, so a failure is a bug in the peer.
-        self.fragments.lock().entry(from).or_default().add(fragment).unwrap_or_else(|_| {
-            tracing::error!(node = %from, "the fragments from a peer do not make a frame");
+        self.fragments.lock().entry(from).or_default().add(fragment).unwrap_or_else(|error| {
+            tracing::error!(node = %from, %error, "the fragments from a peer do not make a frame");
             None
         })
     }
