@@ -23,7 +23,7 @@ use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
-use leveret_frontend::memory::{self, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::parked::{Lane, Parked, ParkedFrames, is_huge, proxied_queue};
@@ -70,7 +70,6 @@ pub(crate) struct Inner {
     memory: Arc<MemoryBudget>,
 }
 
-#[derive(Default)]
 struct SendQueue {
     frames: Vec<PeerFrame>,
     bytes: usize,
@@ -84,8 +83,10 @@ struct SendQueue {
     held: Vec<Sender>,
     /// The senders in `held`. One that has caught up since can also be in `waiters`.
     held_senders: HashSet<Sender>,
-    /// The large messages that were copied into `frames`.
-    copies: Vec<memory::Charge>,
+    /// The payload in `frames`, without that of replication frames, which share the log's.
+    copied_bytes: usize,
+    /// Those bytes and the like in `parked`.
+    charge: Charge,
     memory: Arc<MemoryBudget>,
     /// The senders in `waiters`.
     senders: HashSet<Sender>,
@@ -95,6 +96,24 @@ struct SendQueue {
 }
 
 impl SendQueue {
+    fn new(memory: Arc<MemoryBudget>) -> Self {
+        Self {
+            frames: Vec::new(),
+            bytes: 0,
+            last_bytes: 0,
+            waiters: VecDeque::new(),
+            hold: DeliveryHold::Off,
+            held: Vec::new(),
+            held_senders: HashSet::default(),
+            copied_bytes: 0,
+            charge: memory.charge(MemoryUse::Messages, 0),
+            memory,
+            senders: HashSet::default(),
+            parked: ParkedFrames::default(),
+            is_senders_turn: false,
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.is_over_budget(self.bytes)
     }
@@ -117,12 +136,9 @@ impl SendQueue {
         Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE)
     }
 
-    /// Counts the large messages that were copied into a frame. Replication frames share the log's.
-    fn charge(&self, frame: &PeerFrame, bytes: usize) -> Option<memory::Charge> {
-        if bytes <= UNCOUNTED_BYTES_MAX || matches!(frame, PeerFrame::Basic(Frame::Copies(_))) {
-            return None;
-        }
-        Some(self.memory.charge(MemoryUse::Messages, bytes))
+    /// Updates the charge after a frame has come or gone.
+    fn recount(&mut self) {
+        self.charge.resize(self.copied_bytes + self.parked.proxied_bytes());
     }
 
     fn hold_sender(&mut self, sender: Sender) {
@@ -168,7 +184,10 @@ impl SendQueue {
         let bytes = frame.payload_bytes();
         let limits = Limits::get();
         self.bytes += OVERHEAD_BYTES + bytes;
-        self.copies.extend(self.charge(&frame, bytes));
+        if !matches!(frame, Basic(Frame::Copies(_))) {
+            self.copied_bytes += bytes;
+            self.recount();
+        }
         match (self.frames.last_mut(), frame) {
             (Some(Basic(Frame::Copies(last))), Basic(Frame::Copies(messages)))
                 if last.len() + messages.len() <= limits.frame_messages
@@ -233,7 +252,7 @@ impl SendQueues {
     pub(crate) fn open(&self, node: NodeId) {
         let mut inner = self.inner.lock();
         let memory = Arc::clone(&inner.memory);
-        inner.up.entry(node).or_insert_with(|| SendQueue { memory, ..SendQueue::default() });
+        inner.up.entry(node).or_insert_with(|| SendQueue::new(memory));
     }
 
     /// Closes the connection to a peer, and discards its frames and waiting senders.
@@ -290,8 +309,8 @@ impl SendQueues {
         if let Lane::Replication(_) = lane {
             Rare::ReplicationParked.reached();
         }
-        let charge = peer.charge(&frame, bytes);
-        peer.parked.park(lane, Parked { frame, needs_fragments, _charge: charge });
+        peer.parked.park(lane, Parked { frame, needs_fragments });
+        peer.recount();
         if needs_fragments && peer.unpark() {
             wake(inner);
         }
@@ -415,7 +434,8 @@ impl SendQueues {
         for (&node, peer) in &mut inner.up {
             if !peer.frames.is_empty() && has_room(node) {
                 peer.parked.end_batch(std::mem::take(&mut peer.bytes));
-                peer.copies.clear();
+                peer.copied_bytes = 0;
+                peer.recount();
                 taken.extend(std::mem::take(&mut peer.frames).into_iter().map(|it| (node, it)));
             }
         }
@@ -591,6 +611,25 @@ mod tests {
         assert!(!admits(DeliveryHold::All));
         assert_eq!(queues.take(Waker::noop(), &|_| true).len(), 1);
         assert_eq!(queues.next_sender(), Some(Sender::Deliveries(ConsumerId(1))));
+    }
+
+    #[test]
+    fn frames_of_any_size_count_until_they_are_taken_or_their_peer_is_lost() {
+        let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
+        queues.set_memory(&memory);
+        queues.set_feature_level(FeatureLevel::V4);
+        queues.open(PEER);
+        let huge = Limits::get().link_bytes;
+        let frame = |bytes: usize| Frame::Agreement(vec![0; bytes].into()).into();
+        queues.send(PEER, frame(10));
+        assert_eq!(memory.used(), 10);
+        for bytes in [huge, 100] {
+            queues.send_about(PEER, Some(QueueId(1)), frame(bytes));
+        }
+        queues.take(Waker::noop(), &|_| true);
+        assert_eq!(memory.used(), huge + 100);
+        queues.close(PEER);
+        assert_eq!(memory.used(), 0);
     }
 
     #[test]

@@ -12,7 +12,6 @@ use leveret_cluster::wire::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_cluster::wire::{Fragment, Frame, PeerFrame};
 use leveret_engine::QueueId;
-use leveret_frontend::memory::Charge;
 
 use crate::state::peers::queue_of;
 
@@ -41,8 +40,6 @@ pub(super) enum Lane {
 pub(super) struct Parked {
     pub(super) frame: PeerFrame,
     pub(super) needs_fragments: bool,
-    /// The large messages that were copied into it.
-    pub(super) _charge: Option<Charge>,
 }
 
 /// The parked frames of each lane, in order.
