@@ -130,17 +130,6 @@ impl Output {
         self.shared.push_back(SharedPart { position: self.position(), bytes, small_bytes });
     }
 
-    /// Replaces the small bodies by copies. Each may be a slice that keeps a whole chunk in memory.
-    #[doc(hidden)]
-    pub fn copy_small_bodies(&mut self) {
-        for part in self.shared.iter_mut().filter(|part| part.small_bytes > 0) {
-            part.bytes = Bytes::copy_from_slice(&part.bytes);
-        }
-        if let Some(withheld) = &self.withheld {
-            withheld.copy_small_bodies();
-        }
-    }
-
     /// Counts bytes that a protocol without a wire format holds for its client, so that the same
     /// backpressure, leases and statistics apply to them. Such a protocol appends nothing else.
     #[doc(hidden)]

@@ -170,12 +170,6 @@ impl WithheldSet {
         Ok(())
     }
 
-    pub(super) fn copy_small_bodies(&self) {
-        for backlog in self.all.iter().filter_map(Weak::upgrade) {
-            backlog.lock().bytes.copy_small_bodies();
-        }
-    }
-
     /// Returns whether some of them wait for room, which an output of `len` bytes has.
     pub(super) fn has_room_beside(&self, len: usize) -> bool {
         self.awaits_room && len <= READ_BACK_BYTES_MAX / 2

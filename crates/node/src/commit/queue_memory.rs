@@ -159,7 +159,7 @@ impl QueueMemory {
     }
 
     /// Returns whether a reservation waits while the chunks that were read hold much of the budget.
-    /// Any queue may be the cause: one small body keeps its whole chunk, even as a dead letter.
+    /// Any queue may be the cause: one large body keeps its whole chunk, even as a dead letter.
     pub(super) fn are_chunks_awaited(&self) -> bool {
         let budget = self.state.memory();
         budget.has_waiters() && budget.exceeds_share(MemoryUse::Reads, READ_SHARE)

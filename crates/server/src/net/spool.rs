@@ -101,8 +101,6 @@ impl Spool {
         let stored = stored.and_then(|()| out.withheld_mut().store(|| Box::new(create())));
         if stored.is_err() {
             self.retry_at = now.plus(RETRY_MS);
-            // Other consumers must be able to read chunks, which may clear a disk alarm.
-            out.copy_small_bodies();
         }
         stored
     }
@@ -197,7 +195,6 @@ mod tests {
             [false, true]
         );
 
-        out.push_shared(budget.track(vec![0; BODY_BYTES].into()).slice(..10_000));
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
         assert!(!spool.is_done(&Output::new(), Timestamp(701)));
         assert_eq!((out.released_len(), budget.used()), (0, BODY_BYTES));

@@ -8,7 +8,7 @@
 use super::arrival::Arrival;
 use super::slot::{Durability, Slot};
 use super::usage::{ChunkUsage, Stage};
-use crate::block::Block;
+use crate::block::{Block, UNCOUNTED_BYTES_MAX};
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::storage::stored::{ChunkBytes, ChunkMeta, StoredChunk};
@@ -328,7 +328,7 @@ pub(in crate::queue) fn read_chunk(
 }
 
 /// Decodes the stored chunk of a slot, which has `n` positions from `first`, and checks that it
-/// holds the `live` records.
+/// holds the `live` records. Only large bodies are slices of `data`, which keep all of it in memory.
 pub(super) fn load_chunk(
     data: &Bytes,
     (first, n): (Seq, u32),
@@ -349,6 +349,9 @@ pub(super) fn load_chunk(
     if durability == Durability::Persistent {
         block.make_persistent();
     }
+    block.wrap_bodies(|body| {
+        if body.len() > UNCOUNTED_BYTES_MAX { body } else { Bytes::copy_from_slice(&body) }
+    });
     Ok(block)
 }
 

@@ -122,7 +122,6 @@ impl Level {
         if evicts {
             self.evict(first);
         } else if !has_large_body && let Some(data) = flushed.copy_data() {
-            // The shared bodies are copied too, since they may be slices of the old chunk.
             let shrunk = slot.load(priority, &data);
             debug_assert!(shrunk.is_ok(), "a new chunk cannot be decoded");
         }
