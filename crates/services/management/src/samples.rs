@@ -6,6 +6,7 @@
 mod history;
 mod peaks;
 mod round;
+mod values;
 
 pub(crate) use history::{History, Range};
 pub(crate) use round::Round;
@@ -20,6 +21,7 @@ use peaks::Peaks;
 use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use values::Values;
 
 /// Number of rounds whose time is retained: a rate is the change between the last two.
 const ROUNDS_MAX: usize = 2;
@@ -35,7 +37,7 @@ const AGE_MAX_MS: u64 = 87_600_000;
 /// Maximum number of samples of one object, which covers [`AGE_MAX_MS`] under [`THINNING`].
 const POINTS_MAX: usize = 320;
 
-/// Maximum number of samples across all objects besides the latest of each, at about 150 bytes
+/// Maximum number of samples across all objects besides the latest of each, at about 60 bytes
 /// each. Beyond it, idle objects lose their past first, and then the longest histories are
 /// shortened. The node's totals always cover a day.
 const SAMPLES_MAX: usize = 200_000;
@@ -98,7 +100,7 @@ struct Series {
 struct Point {
     at: u64,
     /// Empty if all values are 0, which saves memory when most queues are unused.
-    values: Box<[u64]>,
+    values: Values,
 }
 
 impl Samples {
@@ -129,9 +131,9 @@ impl Samples {
         for row in rows {
             let series = series.entry(row.subject.clone()).or_default();
             let is_new = series.points.is_empty();
-            peaks.add(&row, series.points.back().map(|point| &*point.values));
+            peaks.add(&row, series.points.back().map(|point| &point.values));
             series.update_capacity(row.delivers_at_once);
-            series.add(now.0, row.values, POINTS_MAX);
+            series.add(now.0, &row.values, POINTS_MAX);
             // An exchange has no counters until its first message on this node.
             if is_new && matches!(row.subject, Subject::Exchange(..)) {
                 series.since = started;
@@ -272,8 +274,9 @@ impl Series {
         self.capacity += (now - self.capacity) * weight;
     }
 
-    fn add(&mut self, at: u64, values: Box<[u64]>, per_object: usize) {
+    fn add(&mut self, at: u64, values: &[u64], per_object: usize) {
         self.seen = at;
+        let values = Values::new(values);
         if self.points.back().is_some_and(|last| last.values == values) {
             return;
         }
@@ -331,7 +334,7 @@ mod tests {
     use super::*;
 
     fn add(series: &mut Series, at: u64, value: u64) {
-        series.add(at, Box::new([value]), 3);
+        series.add(at, &[value], 3);
     }
 
     #[test]
@@ -344,7 +347,7 @@ mod tests {
         for at in 100..200 {
             add(&mut series, at, at);
         }
-        let retained: Vec<u64> = series.points.iter().map(|point| point.values[0]).collect();
+        let retained: Vec<u64> = series.points.iter().map(|point| point.values.get(0)).collect();
         assert_eq!(retained, [197, 198, 199]);
     }
 
@@ -352,7 +355,7 @@ mod tests {
     fn idle_objects_lose_their_past_before_a_busy_one_is_shortened() {
         let series = |times: std::ops::Range<u64>| {
             let mut series = Series::default();
-            times.for_each(|n| series.add(n * 5000, Box::new([n]), POINTS_MAX));
+            times.for_each(|n| series.add(n * 5000, &[n], POINTS_MAX));
             series
         };
         let queue = |n| Subject::Queue(QueueId(n));
@@ -387,7 +390,7 @@ mod tests {
         let last = 20_000;
         let mut series = Series::default();
         for round in 1..=last {
-            series.add(time(round), Box::new([round]), usize::MAX);
+            series.add(time(round), &[round], usize::MAX);
             assert!(series.points.len() <= POINTS_MAX, "round {round}");
         }
         let rounds = VecDeque::from([time(last - 1), time(last)]);

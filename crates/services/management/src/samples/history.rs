@@ -52,8 +52,7 @@ impl<'a> History<'a> {
     fn at(&self, time: u64, index: usize) -> Option<u64> {
         let points = &self.series?.points;
         let after = points.partition_point(|point| point.at <= time);
-        let values = &points.get(after.checked_sub(1)?)?.values;
-        Some(values.get(index).copied().unwrap_or(0))
+        Some(points.get(after.checked_sub(1)?)?.values.get(index))
     }
 
     // rabbitmq: rabbit_mgmt_stats format_range: the newest sample first, at multiples of the step
@@ -95,12 +94,13 @@ fn per_second(now: u64, then: u64, ms: u64) -> f64 {
 mod tests {
     use super::*;
     use crate::samples::Point;
+    use crate::samples::Values;
     use leveret_api::to_json;
     use serde_json::json;
 
     fn history(points: &[(u64, u64)]) -> (VecDeque<u64>, Series) {
         let rounds = (1..=4).map(|n| n * 5000).collect();
-        let point = |(at, value): &(u64, u64)| Point { at: *at, values: Box::new([*value]) };
+        let point = |(at, value): &(u64, u64)| Point { at: *at, values: Values::new(&[*value]) };
         (rounds, Series { points: points.iter().map(point).collect(), ..Series::default() })
     }
 

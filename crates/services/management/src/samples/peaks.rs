@@ -1,6 +1,6 @@
 //! Turns one sampling round into a reading for the week's history.
 
-use super::{Row, Subject};
+use super::{Row, Subject, Values};
 use crate::counters::{LENGTHS_AT, RATES_AT};
 use crate::history::{self, Figures, ROWS_MAX, Reading};
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ impl Peaks {
     }
 
     /// Adds an object. `before` has its values of the previous round, if it was part of it.
-    pub(super) fn add(&mut self, row: &Row, before: Option<&[u64]>) {
+    pub(super) fn add(&mut self, row: &Row, before: Option<&Values>) {
         let (rows, vhost, name) = match (&row.subject, &row.queue) {
             _ if row.values.is_empty() => return,
             (Subject::Node, _) => {
@@ -50,14 +50,14 @@ impl Peaks {
     }
 }
 
-fn figures(now: &[u64], before: Option<&[u64]>, elapsed_ms: u64) -> Figures {
+fn figures(now: &[u64], before: Option<&Values>, elapsed_ms: u64) -> Figures {
     let mut values = [0; 2 + RATES_AT.len()];
     values[..2].copy_from_slice(&now[LENGTHS_AT + 1..LENGTHS_AT + 3]);
     if elapsed_ms > 0
         && let Some(before) = before
     {
         for (value, at) in values[2..].iter_mut().zip(RATES_AT) {
-            let added = now[at].saturating_sub(before.get(at).copied().unwrap_or(0));
+            let added = now[at].saturating_sub(before.get(at));
             *value = added.saturating_mul(60_000) / elapsed_ms;
         }
     }
