@@ -237,6 +237,20 @@ fn small_messages_reach_thousands_of_queues() {
 }
 
 #[test]
+fn idle_publishers_of_a_wide_fan_out_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, 4100);
+    let publish = |_| {
+        let mut publisher = Client::connect(nodes.brokers()[0]);
+        publisher.confirms(1);
+        publisher.publish_confirmed(1, &Outgoing::new("amq.fanout", "", vec![7]));
+        publisher
+    };
+    nodes.beside_bystanders(|| drop(Vec::from_iter((0..100).map(publish))));
+    nodes.check_no_alarm();
+}
+
+#[test]
 fn unread_downloads_of_a_large_message_delay_no_other_on_any_node() {
     let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
     let mut client = Client::connect(nodes.brokers()[0]);

@@ -4,10 +4,10 @@
 /// The capacity that such a buffer may keep, in bytes.
 pub const KEPT_BYTES_MAX: usize = 4096;
 
-/// Frees a buffer that a large message has grown.
+/// Frees a buffer that a large message or a busy turn has grown. Its contents must be spent.
 #[inline]
-pub fn release(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > KEPT_BYTES_MAX {
+pub fn release<T>(buffer: &mut Vec<T>) {
+    if buffer.capacity() * size_of::<T>() > KEPT_BYTES_MAX {
         *buffer = Vec::new();
     }
 }

@@ -17,6 +17,10 @@ use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
 const WAYS: usize = 4;
 const SETS: usize = ROUTES_CACHED / WAYS;
 
+/// The target queues of all routes beyond which a wide route replaces the others. No budget counts
+/// them, and an idle channel keeps them.
+const TARGETS_MAX: usize = 4096;
+
 /// The target queues of one address.
 #[derive(Debug, Default)]
 struct Route {
@@ -129,6 +133,10 @@ impl RouteCache {
         if address.len() > ROUTE_ADDRESS_MAX {
             return;
         }
+        let is_wide = targets.len() > TARGETS_MAX / ROUTES_CACHED;
+        if is_wide && self.targets_capacity() + targets.len() > TARGETS_MAX {
+            self.sets.clear();
+        }
         match &*self.sets {
             [] => self.sets = vec![Set::default()],
             [only] if only.routes.len() == WAYS => self.spread(),
@@ -151,6 +159,10 @@ impl RouteCache {
             route.dependencies = dependencies;
         }
         set.next = (set.next + 1) % WAYS;
+    }
+
+    fn targets_capacity(&self) -> usize {
+        self.sets.iter().flat_map(|set| &set.routes).map(|route| route.targets.capacity()).sum()
     }
 
     /// Replaces the single set by [`SETS`] sets with the same routes.
@@ -207,6 +219,21 @@ mod tests {
     use super::*;
     use crate::contract::Broker;
     use crate::testing::FakeNode;
+
+    #[test]
+    fn wide_route_replaces_the_others_once_their_targets_reach_the_limit() {
+        let mut routes = RouteCache::default();
+        let cached_after = |(address, n_targets): (&[u8; 1], usize)| {
+            let targets = vec![QueueId(1); n_targets];
+            routes.insert(address, &targets, &Arc::default(), RouteDependencies::default());
+            [b"a", b"b", b"c"].map(|address| routes.find(address).is_some())
+        };
+        let inserted = [(b"a", TARGETS_MAX / 2), (b"b", TARGETS_MAX / 2), (b"c", 2 * TARGETS_MAX)];
+        assert_eq!(
+            inserted.map(cached_after),
+            [[true, false, false], [true, true, false], [false, false, true]]
+        );
+    }
 
     #[test]
     fn change_drops_only_the_entries_that_depend_on_it() {

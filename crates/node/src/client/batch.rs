@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::record::sequence::Sequence;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, NewRecord, PublishBatch, QueueId, Settle};
+use leveret_frontend::reuse;
 use smallvec::SmallVec;
 
 use super::confirm_sampler::ConfirmSampler;
@@ -13,6 +14,14 @@ use crate::state::{IdMap, QueueCell};
 
 /// The most bytes to preallocate for a block: enough for a full read buffer of small publishes.
 const CAPACITY_HINT_MAX: usize = leveret_engine::BLOCK_TARGET;
+
+/// The most batches kept between turns. With more, all are dropped.
+const BATCHES_KEPT: usize = 64;
+
+/// How many of them keep an empty block, and the memory of such a block in bytes. No budget counts
+/// what an idle connection keeps.
+const BLOCKS_KEPT: usize = 8;
+const KEPT_BLOCK_BYTES_MAX: usize = 2 * reuse::KEPT_BYTES_MAX;
 
 /// The pending publishes and settles for one queue.
 pub(crate) struct QueueBatch {
@@ -25,10 +34,12 @@ pub(crate) struct QueueBatch {
     /// The previous block's size in bytes. With `records`, it sizes the next block.
     hint: usize,
     records: usize,
+    /// Whether it is among the connection's first [`BLOCKS_KEPT`].
+    keeps_block: bool,
 }
 
 impl QueueBatch {
-    fn new(cell: Arc<QueueCell>) -> Self {
+    fn new(cell: Arc<QueueCell>, keeps_block: bool) -> Self {
         Self {
             cell,
             block: Block::new(),
@@ -37,6 +48,7 @@ impl QueueBatch {
             early: 0,
             hint: 0,
             records: 0,
+            keeps_block,
         }
     }
 
@@ -72,7 +84,10 @@ impl QueueBatch {
 
     /// Uses an empty block that the queue returned as the next block.
     pub(super) fn reuse(&mut self, spare: Option<Block>) {
-        if let Some(block) = spare {
+        if let Some(block) = spare
+            && self.keeps_block
+            && block.memory() <= KEPT_BLOCK_BYTES_MAX
+        {
             self.block = block;
         }
     }
@@ -113,9 +128,6 @@ pub(crate) struct Batches {
     n_settles: u64,
     confirm_sampler: ConfirmSampler,
 }
-
-/// The most batches kept between turns. With more, all are dropped.
-const BATCHES_KEPT: usize = 64;
 
 impl Batches {
     /// Adds a message for `queue`.
@@ -197,7 +209,7 @@ impl Batches {
             return Some(*at);
         }
         let cell = find(queue)?;
-        self.batches.push(QueueBatch::new(cell));
+        self.batches.push(QueueBatch::new(cell, self.batches.len() < BLOCKS_KEPT));
         self.by_queue.insert(queue, self.batches.len() - 1);
         Some(self.batches.len() - 1)
     }
@@ -245,11 +257,12 @@ impl Batches {
         }
     }
 
-    /// Drops all batches, and thus the references to queues that may have been deleted.
-    pub(crate) fn forget(&mut self) {
-        self.batches.clear();
-        self.by_queue.clear();
-        self.settled.clear();
+    /// Drops all batches with their memory, which grows with the widest fan-out.
+    #[cold]
+    fn forget(&mut self) {
+        self.batches = Vec::new();
+        self.by_queue = IdMap::default();
+        self.settled = Vec::new();
         self.last = 0;
     }
 }

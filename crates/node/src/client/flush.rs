@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_engine::Settle;
 use leveret_engine::view::traffic::Source;
 use leveret_frontend::memory::untracked_bytes;
+use leveret_frontend::reuse;
 use smallvec::SmallVec;
 
 use super::ClientServices;
@@ -103,6 +104,7 @@ pub(super) fn flush_settles(
     }
     settle_anywhere(services, turn, &batch.cell, &batch.settles);
     batch.settles.clear();
+    reuse::release(&mut batch.settles);
     batch.early = 0;
 }
 

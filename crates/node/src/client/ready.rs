@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use leveret_engine::{Budget, ConsumerId, Delivery, QueueId, SeqRange, Settle, Settlement};
-use leveret_frontend::Output;
 use leveret_frontend::contract::Protocol;
+use leveret_frontend::{Output, reuse};
 
 use super::ClientServices;
 use super::leased::LeasedDeliveries;
@@ -250,6 +250,7 @@ impl ReadyConsumers {
                 tapped.push(delivery);
             }
         }
+        reuse::release(&mut self.taken);
         if is_leased {
             to.leased.mark(to.out);
         }

@@ -14,6 +14,7 @@ use leveret_engine::view::sessions::SessionView;
 use leveret_engine::view::streams::StreamClients;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare, QueueId};
 use leveret_frontend::contract::Event;
+use leveret_frontend::reuse;
 use leveret_frontend::subscriber::LockRequest;
 use parking_lot::Mutex;
 
@@ -202,6 +203,8 @@ impl Mailbox {
         }
         if !inner.events.is_empty() {
             mail.events.append(&mut inner.events);
+            // A publish brings one confirm from each of its queues.
+            reuse::release(&mut inner.events);
         }
         if !inner.ready.is_empty() {
             mail.ready.append(&mut inner.ready);
@@ -222,6 +225,14 @@ impl Mailbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn burst_of_events_leaves_no_memory_behind() {
+        let (mailbox, mut mail) = (Mailbox::default(), Mail::default());
+        (0..1000).for_each(|_| mailbox.post(Event::Delivered));
+        mailbox.drain(&mut mail, Waker::noop());
+        assert_eq!((mail.events.len(), mailbox.inner.lock().events.capacity()), (1000, 0));
+    }
 
     #[test]
     fn errands_beyond_the_limit_are_dropped() {
