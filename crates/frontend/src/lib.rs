@@ -41,7 +41,7 @@
 //! | `environment` | `Environment`: the settings, feature level, budgets and counters of a node |
 //! | `lock` | the locks on deliveries that outlast their consumers |
 //! | `ledger` | the totals and bounds of what clients create |
-//! | `memory` | the budget for large messages |
+//! | `memory` | the budget for messages |
 //! | `interceptors` | stamps published messages |
 //! | `alarm` | blocks publishers during a resource alarm |
 //! | `info` | snapshots of connections, channels and consumers |

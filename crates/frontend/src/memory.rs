@@ -1,5 +1,5 @@
-//! The node's memory budget for large messages, from their announced size until the last reference
-//! to their body is dropped. Smaller messages are bounded by backpressure and paging.
+//! The node's memory budget for messages. A large body counts from its announced size until the
+//! last reference to it is dropped. All other bytes count in bulk, at the place that holds them.
 //!
 //! A [`Charge`] counts memory that exists. A [`Reservation`] waits in line for memory that is about
 //! to be used, by an upload or by a chunk that is read from disk.
@@ -44,10 +44,14 @@ const UNDER_WAY_BYTES: usize = 512 * 1024;
 pub enum MemoryUse {
     /// Messages that are being received from clients.
     Uploads,
-    /// Complete messages, in a queue or on their way to the disk, a peer or a consumer.
+    /// Large bodies wherever they are, and the frames that wait for a peer connection.
     Messages,
-    /// The same, if they were read from disk.
+    /// Chunks that are being read from disk, or that a large body keeps in memory.
     Reads,
+    /// The blocks in queues besides their large bodies, as of the last memory check.
+    Queued,
+    /// The same for the deliveries from other nodes that no connection has taken.
+    Deliveries,
     /// Output that clients have not read.
     Output,
     /// Small messages that wait for a disk that is behind, or for another node.
@@ -138,7 +142,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 7],
+    by_use: [AtomicUsize; 9],
     /// See [`Self::set_pinned_log_bytes`].
     pinned_log_bytes: AtomicUsize,
     limit: AtomicUsize,
@@ -251,6 +255,13 @@ impl MemoryBudget {
             || self.total.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
     }
 
+    /// Returns whether idle queues and unread deliveries must move to disk. Neither uploads nor the
+    /// next huge message may wait for their memory.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.is_exhausted() || self.has_huge()
+    }
+
     /// Returns whether a reservation waits for room.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
@@ -352,11 +363,12 @@ impl MemoryBudget {
     }
 
     fn usage(&self) -> Usage {
+        let bulk = [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
         Usage {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
             reads: self.used_for(MemoryUse::Reads),
-            output: self.used_for(MemoryUse::Output),
+            bulk: bulk.map(|purpose| self.used_for(purpose)).iter().sum(),
             pinned: self.pinned_log_bytes(),
             limits: self.limits(),
         }

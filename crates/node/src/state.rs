@@ -266,7 +266,7 @@ impl NodeState {
         &self.environment
     }
 
-    /// Returns the memory budget of large messages.
+    /// Returns the memory budget of messages.
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         &self.environment.memory

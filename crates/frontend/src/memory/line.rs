@@ -63,7 +63,9 @@ pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) uploads: usize,
     pub(super) reads: usize,
-    pub(super) output: usize,
+    /// The small messages in queues and on their way to clients. They take room, but have bounds
+    /// of their own and wait for no reservation, so they must not keep one waiting for good.
+    pub(super) bulk: usize,
     /// The logs of unavailable queues.
     pub(super) pinned: usize,
     pub(super) limits: MemoryLimits,
@@ -88,10 +90,10 @@ impl Usage {
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
     /// Waiting frees neither pinned logs nor `stalled_bytes`, so up to one limit of them is left
-    /// out. So is the output, which depends on clients and has bounds of its own.
+    /// out. So is the bulk.
     fn allows_overdraft(self, stalled_bytes: usize) -> bool {
         let pinned = (self.pinned + stalled_bytes).min(self.limits.total);
-        let others = self.total.saturating_sub(self.uploads + self.output + pinned);
+        let others = self.total.saturating_sub(self.uploads + self.bulk + pinned);
         self.has_room(0) || others <= self.at_rest()
     }
 
@@ -293,7 +295,7 @@ impl Line {
     /// still lets an overdraft begin.
     fn passing_largest(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
         let largest = self.accounts.largest()?;
-        let share = (usage.at_rest() + largest.bytes()).saturating_sub(usage.total);
+        let share = (usage.at_rest() + largest.bytes() + usage.bulk).saturating_sub(usage.total);
         let mut others = self
             .in_line(usage)
             .filter(|(_, waiter)| !waiter.is_read && waiter.account.as_ref() != Some(largest));

@@ -68,6 +68,19 @@ fn reservations_wait_in_order_until_messages_leave_memory() {
 }
 
 #[test]
+fn small_messages_that_fill_the_budget_let_one_upload_pass_at_a_time() {
+    for purpose in [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output] {
+        let budget = budget();
+        let _small = budget.charge(purpose, 2000 * KIB);
+        let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
+        assert_eq!([first.ask(400), second.ask(400)], [Granted, Waiting]);
+        drop(first);
+        assert!(second.is_woken());
+        assert_eq!(second.ask(400), Granted);
+    }
+}
+
+#[test]
 fn half_received_messages_finish_one_at_a_time() {
     let budget = budget();
     let mut all = Vec::from_iter((0..4).map(|id| Uploader::new(&budget, id)));

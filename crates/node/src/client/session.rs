@@ -147,20 +147,13 @@ impl<P: Protocol> ClientSession<P> {
         self.ready.has_proxied()
     }
 
-    /// Returns whether the node's clients have left so many deliveries from other nodes unread that
-    /// they may hold up others.
-    #[doc(hidden)]
-    pub fn is_node_crowded(&self) -> bool {
-        self.services.origin.gate().is_crowded()
-    }
-
-    /// On a crowded node, adds some of those deliveries to the output, for the caller to move to
-    /// disk. They count as unread for their leaders. Returns whether the output has grown.
+    /// While memory is short, adds some of those deliveries to the output, for the caller to move
+    /// to disk. They count as unread for their leaders. Returns whether the output has grown.
     #[doc(hidden)]
     #[cold]
     pub fn deliver_for_disk(&mut self, now: Timestamp) -> bool {
         let before = self.out.total();
-        if self.has_proxied_deliveries() && self.is_node_crowded() {
+        if self.has_proxied_deliveries() && self.services.state.memory().is_short() {
             self.leased.begin(&self.services.state, &self.out);
             self.deliver(Taking::ForDisk, now);
         }

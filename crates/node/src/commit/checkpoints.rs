@@ -29,6 +29,10 @@ const REPLICA_STEPS: usize = 8;
 /// are paged out only while together they use more than half of the memory limit.
 const SHORT_BELOW: usize = 256 * 1024;
 
+/// The divisor of the memory budget that gives the room for queues below
+/// [`Limits::paged_bytes_min`]. Beyond it they are paged out like other short queues.
+const TINY_QUEUES_SHARE: usize = 2;
+
 /// The most bytes of live messages that are written again to free records on a nearly full disk.
 const EXHAUSTED_REWRITE_BYTES_MAX: usize = 256 * 1024;
 
@@ -213,15 +217,10 @@ impl Checkpointer {
         if wanted == 0 {
             return Ok(());
         }
-        let sized = |cell: Arc<QueueCell>| {
-            let memory = cell.queue.lock().log().block_memory();
-            (memory >= Limits::get().paged_bytes_min).then_some((memory, cell))
-        };
-        let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
+        let cells = self.paging_candidates();
         let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
         let spared = if self.memory.are_chunks_awaited() { 0 } else { self.memory.limit() / 2 };
         let mut short_excess = short.sum::<usize>().saturating_sub(spared);
-        cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
         for (memory, cell) in cells {
             let is_short = memory < SHORT_BELOW;
             if wanted == 0 || (is_short && short_excess == 0) {
@@ -247,6 +246,23 @@ impl Checkpointer {
             self.state.journal().cancel_paging();
         }
         Ok(())
+    }
+
+    /// Returns the queues that may be paged out, each with the memory of its blocks, largest first.
+    fn paging_candidates(&self) -> Vec<(usize, Arc<QueueCell>)> {
+        let sized = |cell: Arc<QueueCell>| {
+            let memory = cell.queue.lock().log().block_memory();
+            (memory > 0).then_some((memory, cell))
+        };
+        let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
+        cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
+        let mut room = self.state.memory().limits().total / TINY_QUEUES_SHARE;
+        while let Some((memory, _)) =
+            cells.pop_if(|(memory, _)| *memory < Limits::get().paged_bytes_min && *memory <= room)
+        {
+            room -= memory;
+        }
+        cells
     }
 
     /// Frees the stored blocks of a queue that is unavailable, or that cannot page out because its

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
-use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{Charge, MemoryUse, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::objects::SCHEDULED_BYTES;
 use parking_lot::Mutex;
 
@@ -24,10 +24,6 @@ const TRIM_EVERY_CHECKS: usize = 10;
 /// The memory checks for which publishers wait while paging waits for followers, at least 2 s. A
 /// queue without a majority must not hold them up for good.
 const FRUITLESS_CHECKS_MAX: usize = 100;
-
-/// The size from which a body shared by several queues counts once. Tracking smaller ones is too
-/// slow.
-const SHARED_BODY_MIN: usize = 64 * 1024;
 
 /// The bytes of small chunks that may be read between two memory checks even if the queues fill the
 /// budget and paging frees nothing. Only consumers can free that memory then.
@@ -48,6 +44,8 @@ pub(crate) struct QueueMemory {
     state: Arc<NodeState>,
     pending: Arc<PendingCheckpoints>,
     window: Arc<Mutex<Window>>,
+    /// The queues' part of the budget, besides their large bodies.
+    charge: Mutex<Charge>,
     /// The limit of the last memory check, in bytes.
     limit: AtomicUsize,
     /// Bytes of memory that were freed, or are being freed, since the last memory check.
@@ -74,6 +72,7 @@ impl QueueMemory {
             state: Arc::clone(state),
             pending: Arc::clone(pending),
             window: Arc::clone(window),
+            charge: Mutex::new(state.memory().charge(MemoryUse::Queued, 0)),
             limit: AtomicUsize::default(),
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
@@ -101,8 +100,11 @@ impl QueueMemory {
     /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
     /// the retirement of settled records.
     pub(crate) fn check(&self, limit: usize) {
-        let Usage { memory_bytes: used, large_bytes, n_obsolete_chunks: garbage, n_interleaved } =
-            self.measure(limit);
+        let usage = self.measure(limit);
+        let Usage { small_bytes, large_bytes, n_obsolete_chunks: garbage, n_interleaved, .. } =
+            usage;
+        let used = usage.memory_bytes();
+        self.charge.lock().resize(small_bytes);
         self.assigns_in_runs
             .store(n_interleaved > limit / 2 / INTERLEAVED_BYTES, Ordering::Relaxed);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
@@ -131,19 +133,15 @@ impl QueueMemory {
         let short_from = limit.midpoint(limits.total);
         self.state.shortage().note_check(used > short_from);
         journal.loads().set_allowance(self.read_allowance(used).max(freed / 2));
-        // Neither uploads nor the next huge message must wait for memory that idle queues hold.
-        let is_awaited = budget.is_exhausted() || budget.has_huge();
-        let target = if is_awaited { limit.min(limits.total / RESTING_SHARE) } else { limit };
+        let target =
+            if budget.is_short() { limit.min(limits.total / RESTING_SHARE) } else { limit };
         // If paging frees nothing, waiting cannot help, and the alarm is the bound.
         let was_tried = self.had_excess.swap(used > target, Ordering::Relaxed);
         let pageable = if is_paging || !was_tried { used } else { 0 };
         // Large messages have waited for their room, but the copies of small ones have not.
-        let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
-        // Those that a queue shares with its log count as part of the log.
-        let large = large.max(large_bytes.min(large + budget.used_for(MemoryUse::Logs)));
         let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
         let room = left(limits.total + limits.largest_without_turn(), pageable)
-            .min(left(short_from, pageable.saturating_sub(large)));
+            .min(left(short_from, pageable.saturating_sub(large_bytes)));
         journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
         let credit = self.state.memory_credit();
         if room >= 0 && (!budget.is_exhausted() || self.is_at_rest(large_bytes.min(pageable))) {
@@ -238,7 +236,7 @@ impl QueueMemory {
             due.extend(queues.all().iter().map(|cell| cell.id));
         }
         count_visits(due.len());
-        // Shared bodies are identified by address, so that each counts once.
+        // Large bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
         let objects = self.state.objects();
         let measure = |id| {
@@ -249,21 +247,18 @@ impl QueueMemory {
             let mut queue = cell.queue.lock();
             queue.log_mut().set_memory_limits(limit, Limits::get().letter_bytes_min);
             queue.assign_in_runs(self.assigns_in_runs.load(Ordering::Relaxed));
-            let mut memory_bytes = queue.memory();
-            let mut has_shared = false;
+            let mut small_bytes = queue.log().block_memory();
+            let index_bytes = queue.memory() - small_bytes;
             // The states and the index of sessions, or the references of a stream, which paging
             // cannot free.
-            let mut stored = if queue.requires_session() {
-                memory_bytes.saturating_sub(queue.log().block_memory())
-            } else {
-                queue.log().reference_memory()
-            };
+            let mut stored =
+                if queue.requires_session() { index_bytes } else { queue.log().reference_memory() };
             let mut large_bytes = 0;
-            for body in queue.log().shared_bodies() {
-                has_shared |= body.len() >= SHARED_BODY_MIN;
-                if body.len() >= SHARED_BODY_MIN && !bodies.insert(body.as_ptr()) {
-                    memory_bytes -= body.len();
-                } else if body.len() > UNCOUNTED_BYTES_MAX {
+            let mut has_shared = false;
+            for body in queue.log().shared_bodies().filter(|it| it.len() > UNCOUNTED_BYTES_MAX) {
+                has_shared = true;
+                small_bytes -= body.len();
+                if bodies.insert(body.as_ptr()) {
                     large_bytes += body.len();
                 }
             }
@@ -276,8 +271,9 @@ impl QueueMemory {
             let takes_turns = counts.consumers > 1 && !queue.is_stream();
             let usage = Usage {
                 n_interleaved: if takes_turns { counts.unacked as usize } else { 0 },
-                memory_bytes,
+                small_bytes,
                 large_bytes,
+                index_bytes,
                 n_obsolete_chunks: queue.log().n_obsolete_chunks(),
             };
             let vhost = Arc::clone(queue.vhost());

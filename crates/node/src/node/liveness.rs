@@ -58,7 +58,7 @@ impl Liveness<'_> {
         self.node.cluster_events.publish_due_events(now);
         self.node.auth.admission().review_limits();
         self.node.origin.failover().apply_timeouts(now);
-        if self.node.origin.gate().is_crowded() {
+        if self.node.memory().is_short() {
             self.node.origin.failover().rewind_paused_readers(now);
         }
         self.node.leader.roll_call().review_roll_calls(now);

@@ -129,10 +129,6 @@ impl OriginProxy {
         &self.consumers
     }
 
-    pub(crate) fn gate(&self) -> &DeliveryGate {
-        &self.gate
-    }
-
     pub(crate) fn credit(&self) -> &CreditForwarder {
         &self.credit
     }

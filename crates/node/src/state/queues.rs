@@ -371,12 +371,21 @@ pub(crate) fn declare_counts(queue: &Queue) -> Counts {
 /// The resources that one queue holds, or the sum over several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    pub(crate) memory_bytes: usize,
-    /// The part of that in bodies which the memory budget counts.
+    /// The blocks in memory, besides their large bodies.
+    pub(crate) small_bytes: usize,
+    /// Those bodies, which carry their own charge.
     pub(crate) large_bytes: usize,
+    /// The memory that paging cannot free.
+    pub(crate) index_bytes: usize,
     pub(crate) n_obsolete_chunks: usize,
     /// The unacknowledged messages of a queue whose consumers take turns.
     pub(crate) n_interleaved: usize,
+}
+
+impl Usage {
+    pub(crate) fn memory_bytes(self) -> usize {
+        self.small_bytes + self.large_bytes + self.index_bytes
+    }
 }
 
 /// The last measurement of each queue, and the queues that need a new one.
@@ -425,7 +434,8 @@ impl UsageLedger {
             let before =
                 if is_empty { by_queue.remove(&queue) } else { by_queue.insert(queue, usage) };
             let before = before.unwrap_or_default();
-            total.memory_bytes = total.memory_bytes - before.memory_bytes + usage.memory_bytes;
+            total.small_bytes = total.small_bytes - before.small_bytes + usage.small_bytes;
+            total.index_bytes = total.index_bytes - before.index_bytes + usage.index_bytes;
             total.large_bytes = total.large_bytes - before.large_bytes + usage.large_bytes;
             total.n_interleaved = total.n_interleaved - before.n_interleaved + usage.n_interleaved;
             total.n_obsolete_chunks =

@@ -202,11 +202,11 @@ impl<P: Protocol> Task<P> {
         self.needs_more = n_used == 0 && self.session.wants_read(now);
     }
 
-    /// Moves unread output out of a node that is crowded or short of memory.
+    /// Moves unread output out of a node that is short of memory.
     fn spool(&mut self, now: Timestamp) {
-        let is_unread = self.session.output().holds_memory();
-        let mut has_more =
-            self.session.is_node_crowded() || is_unread && self.memory.is_exhausted();
+        let is_unread =
+            self.session.output().holds_memory() || self.session.has_proxied_deliveries();
+        let mut has_more = is_unread && self.memory.is_short();
         self.has_unread = is_unread && !has_more;
         while has_more {
             let output = self.session.output();
@@ -241,7 +241,7 @@ impl<P: Protocol> AnyTask for Task<P> {
             || self.session.has_work()
             || self.session.next_deadline().is_some_and(|at| at <= now)
             || self.can_receive(buffers, now)
-            || self.has_unread && self.memory.is_exhausted()
+            || self.has_unread && self.memory.is_short()
     }
 
     fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool {

@@ -16,14 +16,20 @@ pub(super) fn stats(node: &Node) -> MemoryBudgetStats {
 fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     let limits = budget.limits();
     let closes = budget.closes().by_reason();
-    let messages = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Unstored, MemoryUse::Logs];
+    let messages = [
+        MemoryUse::Messages,
+        MemoryUse::Reads,
+        MemoryUse::Queued,
+        MemoryUse::Unstored,
+        MemoryUse::Logs,
+    ];
     let sum = |uses: &[MemoryUse]| uses.iter().map(|it| budget.used_for(*it) as u64).sum();
     MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,
         uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::HeldInput]),
         messages_bytes: sum(&messages),
-        output_bytes: budget.used_for(MemoryUse::Output) as u64,
+        output_bytes: sum(&[MemoryUse::Output, MemoryUse::Deliveries]),
         waiting_reservations: budget.n_waiting() as u64,
         waiting_connections: budget.waiting_connections().len() as u64,
         closed_connections: closes.map(|(reason, n)| (reason.name().to_owned(), n)).collect(),
@@ -47,6 +53,8 @@ mod tests {
             (MemoryUse::Uploads, 1),
             (MemoryUse::Messages, 150),
             (MemoryUse::Reads, 50),
+            (MemoryUse::Queued, 4),
+            (MemoryUse::Deliveries, 2),
             (MemoryUse::Output, 3),
         ]
         .map(|(purpose, bytes)| budget.charge(purpose, bytes));
@@ -58,7 +66,7 @@ mod tests {
 
         let stats = stats_of(&budget);
         assert_eq!([stats.limit_bytes, stats.largest_message_bytes], [100, 50]);
-        assert_eq!([stats.uploads_bytes, stats.messages_bytes, stats.output_bytes], [1, 200, 3]);
+        assert_eq!([stats.uploads_bytes, stats.messages_bytes, stats.output_bytes], [1, 204, 5]);
         assert_eq!([stats.waiting_reservations, stats.waiting_connections], [2, 1]);
         assert_eq!(stats.closed_connections["upload_stalled"], 1);
         assert_eq!(stats.closed_connections["unread_output"], 0);

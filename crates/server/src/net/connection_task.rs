@@ -44,7 +44,7 @@ use crate::net::deadline::Deadline;
 use crate::net::handshake_memory::{self, HandshakeCharge, Metered};
 use crate::net::port_sharing::{self, Arrival, Detection, SecondaryProtocol};
 use crate::net::send_timer::SendTimer;
-use crate::net::spool::{PROBE_BYTES, Proxied, READ_BYTES, Spool};
+use crate::net::spool::{PROBE_BYTES, READ_BYTES, Spool};
 use crate::net::tls::TlsInfo;
 use crate::net::workers::{self, Socket};
 
@@ -689,12 +689,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
         let spool = self.spool.get_or_insert_default();
-        let is_waiting =
+        let has_waiting =
             !self.session.output().holds_memory() && self.session.has_proxied_deliveries();
-        let may_be_late = spool.deadline().is_some_and(|at| at <= now);
-        let is_crowded = may_be_late && self.session.is_node_crowded();
-        let proxied = Proxied { is_waiting, is_crowded };
-        if spool.is_due(self.session.output(), self.node.memory(), proxied, now)
+        if spool.is_due(self.session.output(), self.node.memory(), has_waiting, now)
             && let Some(directory) = self.node.resources().spool_directory()
         {
             let stored: io::Result<()> = workers::run_blocking(|| {

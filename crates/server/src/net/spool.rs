@@ -29,16 +29,6 @@ pub(super) const READ_BYTES: usize = 128 * 1024;
 /// The same while the socket may still be full.
 pub(super) const PROBE_BYTES: usize = 4 * 1024;
 
-/// The state of the deliveries that other nodes have sent to this one.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Proxied {
-    /// Whether some of them wait behind the output. It is ignored while some of that is in memory.
-    pub(super) is_waiting: bool,
-    /// Whether so many are unread that they may hold up other connections. It is ignored before
-    /// [`Spool::deadline`].
-    pub(super) is_crowded: bool,
-}
-
 /// The unread output of one connection.
 #[derive(Default)]
 pub(super) struct Spool {
@@ -61,18 +51,19 @@ impl Spool {
     }
 
     /// Returns whether to move the output now. Call it whenever some is left unwritten.
+    /// `has_waiting` tells that deliveries from other nodes wait behind it.
     pub(super) fn is_due(
         &mut self,
         out: &mut Output,
         budget: &MemoryBudget,
-        proxied: Proxied,
+        has_waiting: bool,
         now: Timestamp,
     ) -> bool {
         if out.released_len() == 0 {
             self.file = None;
         }
         let holds_memory = out.holds_memory();
-        if !holds_memory && !proxied.is_waiting {
+        if !holds_memory && !has_waiting {
             self.expected = None;
             return false;
         }
@@ -82,8 +73,7 @@ impl Spool {
         if self.expected.is_none() && out.withheld_memory() > 0 {
             is_late |= out.withheld_mut().review();
         }
-        let is_awaited = is_late
-            && (holds_memory && (budget.is_exhausted() || budget.has_huge()) || proxied.is_crowded);
+        let is_awaited = is_late && budget.is_short();
         let wait_ms = if is_late && !is_awaited { RECHECK_MS } else { UNREAD_MS_MAX };
         self.expected.get_or_insert_with(|| (now.plus(wait_ms), out.total()));
         now >= self.retry_at && (is_awaited || holds_memory && may_overflow(out, budget))
@@ -186,20 +176,20 @@ mod tests {
         let budget = Arc::<MemoryBudget>::default();
         out.push_shared(budget.track(vec![0; BODY_BYTES].into()));
         assert_eq!(
-            [0, 200].map(|ms| spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(ms))),
+            [0, 200].map(|ms| spool.is_due(&mut out, &budget, false, Timestamp(ms))),
             [false; 2]
         );
         budget.set_limits(MemoryLimits::new(1, 0));
         assert_eq!(
-            [699, 700].map(|ms| spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(ms))),
+            [699, 700].map(|ms| spool.is_due(&mut out, &budget, false, Timestamp(ms))),
             [false, true]
         );
 
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
         assert!(!spool.is_done(&Output::new(), Timestamp(701)));
         assert_eq!((out.released_len(), budget.used()), (0, BODY_BYTES));
-        assert!(!spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(900)));
-        assert!(spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(700 + RETRY_MS)));
+        assert!(!spool.is_due(&mut out, &budget, false, Timestamp(900)));
+        assert!(spool.is_due(&mut out, &budget, false, Timestamp(700 + RETRY_MS)));
     }
 
     #[test]
@@ -210,7 +200,7 @@ mod tests {
         out.buf().extend_from_slice(b"a");
         let is_due_beside = |bytes| {
             let _others = budget.charge(MemoryUse::Output, bytes);
-            spool.is_due(&mut out, &budget, Proxied::default(), Timestamp(0))
+            spool.is_due(&mut out, &budget, false, Timestamp(0))
         };
         assert_eq!([500, 501].map(is_due_beside), [false, true]);
     }

@@ -253,9 +253,10 @@ pub struct MemoryBudgetStats {
     /// Large messages that are being received, at their announced size, and input that waits for
     /// a request or an authentication backend.
     pub uploads_bytes: u64,
-    /// Complete large messages in memory.
+    /// Complete messages in memory: in queues, in replication logs, and on their way to the disk or
+    /// to another node.
     pub messages_bytes: u64,
-    /// Output that clients have not read.
+    /// Output that clients have not read, and small messages that other nodes have sent for them.
     pub output_bytes: u64,
     /// The objects that clients have created, such as channels, links and consumers.
     pub client_objects_bytes: u64,

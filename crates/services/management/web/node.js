@@ -27,7 +27,7 @@ function linkFact(link) {
   return [`Link to ${link.name}`, `round trip ${number(link.leveret_round_trip_ms)} ms, ${number(link.leveret_lateness_ms)} ms late`];
 }
 
-// The memory budget of large messages, and the connections that wait for it.
+// The memory budget, and the connections that wait for it.
 function budgetBoxes(budget) {
   const used = budget.uploads_bytes + budget.messages_bytes + budget.output_bytes;
   const closed = Object.entries(budget.closed_connections).filter(([, count]) => count > 0);
@@ -35,7 +35,7 @@ function budgetBoxes(budget) {
   const nUnnamed = budget.waiting_connections - named.length;
   return h("div", { class: "row" },
     box("Memory budget", facts([
-      ["In use", `${bytes(used)} of ${bytes(budget.limit_bytes)}`], ["Uploads", bytes(budget.uploads_bytes)], ["Large messages", bytes(budget.messages_bytes)],
+      ["In use", `${bytes(used)} of ${bytes(budget.limit_bytes)}`], ["Uploads", bytes(budget.uploads_bytes)], ["Messages", bytes(budget.messages_bytes)],
       ["Unread output", bytes(budget.output_bytes)], ["Largest message", bytes(budget.largest_message_bytes)],
       ["Client objects", `${bytes(budget.client_objects_bytes)} of ${bytes(budget.client_objects_limit_bytes)}`],
     ]), meter(used, budget.limit_bytes, budget.waiting_reservations > 0)),

@@ -25,6 +25,28 @@ fn bodies(numbers: std::ops::Range<u32>, len: usize) -> impl Iterator<Item = Vec
 }
 
 impl Bench {
+    /// Returns a node with `n` further queues.
+    fn with_queues(n: usize) -> Self {
+        let bench = Self::new();
+        for number in 0..n {
+            let declare = declaration(&format!("q{number}"), Table::default());
+            let times = EntryTimes { proposed_at: NOW, now: NOW };
+            bench.node.apply_command(&LogCommand::Topology(declare.into()), NodeId(1), times);
+        }
+        bench
+    }
+
+    fn publish_to_all(&self, body: &[u8]) {
+        let mut turn = Turn::new(NOW);
+        for cell in &self.node.state().queues().all() {
+            let mut incoming = PublishBatch::default();
+            incoming.block.push(&record(body, true));
+            let executor = self.node.executor();
+            executor.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        }
+        self.node.dispatcher().finish(&mut turn);
+    }
+
     /// Publishes `n` batches of one message of `len` bytes.
     fn fill(&self, n: u32, len: usize, persistent: bool) {
         bodies(0..n, len).for_each(|body| self.publish([body], persistent));
@@ -82,25 +104,10 @@ fn consumers_get_runs_only_while_their_unacknowledged_messages_are_too_many() {
 #[test]
 fn checkpoints_behind_a_wide_backlog_are_written_in_steps() {
     const BACKLOG_BYTES: usize = 1 << 19;
-    let bench = Bench::new();
-    for number in 0..3000 {
-        let declare = declaration(&format!("q{number}"), Table::default());
-        let times = EntryTimes { proposed_at: NOW, now: NOW };
-        bench.node.apply_command(&LogCommand::Topology(declare.into()), NodeId(1), times);
-    }
+    let bench = Bench::with_queues(3000);
     bench.node.set_window(1 << 20);
     bench.node.set_write_backlog(BACKLOG_BYTES);
-    let cells = bench.node.state().queues().all();
-    for body in bodies(0..6, 1000) {
-        let mut turn = Turn::new(NOW);
-        for cell in &cells {
-            let mut incoming = PublishBatch::default();
-            incoming.block.push(&record(&body, true));
-            let executor = bench.node.executor();
-            executor.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
-        }
-        bench.node.dispatcher().finish(&mut turn);
-    }
+    bodies(0..6, 1000).for_each(|body| bench.publish_to_all(&body));
     let mut largest = 0;
     while let Some(group) = bench.seal() {
         largest = largest.max(group.checkpoint_bytes());
@@ -133,14 +140,36 @@ fn replayed_body_counts_once_until_it_is_paged_out() {
     assert_eq!(after.node.memory().used(), BODY_BYTES);
     after.node.limit_memory(0);
     after.commit();
+    after.node.limit_memory(0);
     assert_eq!(after.node.memory().used(), 0);
 }
 
 #[test]
-fn dead_letter_that_keeps_its_chunk_in_memory_is_paged_out_for_a_waiter() {
+fn small_messages_in_queues_count_and_make_room_for_uploads() {
+    let bench = Bench::new();
+    let memory = bench.node.memory();
+    memory.set_limits(MemoryLimits::new(2_000_000, 2_000_000));
+    bench.fill(1000, 1000, false);
+    bench.node.limit_memory(1_500_000);
+    assert!(memory.used() >= 1_000_000, "{memory:?}");
+
+    let mut uploads = [(); 2].map(|()| memory.reservation(MemoryUse::Uploads, None));
+    assert_eq!(uploads[0].grow_to(1_200_000, Waker::noop()), Admission::Granted);
+    assert_eq!(uploads[1].grow_to(200_000, Waker::noop()), Admission::Waiting);
+    bench.node.limit_memory(1_500_000);
+    bench.commit();
+    bench.node.limit_memory(1_500_000);
+    assert_eq!(uploads[1].grow_to(200_000, Waker::noop()), Admission::Granted);
+    drop(uploads);
+    bench.node.limit_memory(1_500_000);
+    assert_eq!(drained(&bench), Vec::from_iter(0..1000));
+}
+
+/// Returns a node with one dead letter of `len` bytes, which was read from a chunk of 300 kB more.
+fn dead_letter_from_a_large_chunk(len: usize) -> Bench {
     let bench = Bench::new();
     let mut batch = PublishBatch::default();
-    for body in [40_000, 300_000].map(|len| Bytes::from(vec![0; len])) {
+    for body in [len, 300_000].map(|len| Bytes::from(vec![0; len])) {
         batch.block.push(&NewRecord { body: Body::Shared(&body), ..record(b"", true) });
     }
     bench.publish_batch(batch);
@@ -152,6 +181,19 @@ fn dead_letter_that_keeps_its_chunk_in_memory_is_paged_out_for_a_waiter() {
     drop(load);
     assert!(bench.get(Settlement::Reject).is_some() && bench.get(Settlement::Ack).is_some());
     bench.commit();
+    bench
+}
+
+#[test]
+fn small_body_does_not_keep_its_chunk_in_memory() {
+    let bench = dead_letter_from_a_large_chunk(30_000);
+    assert_eq!(bench.ready(), (0, 1));
+    assert_eq!(bench.node.memory().used_for(MemoryUse::Reads), 0);
+}
+
+#[test]
+fn dead_letter_that_keeps_its_chunk_in_memory_is_paged_out_for_a_waiter() {
+    let bench = dead_letter_from_a_large_chunk(40_000);
     let memory = bench.node.memory();
     assert!(memory.used() > 340_000, "{memory:?}");
 
@@ -215,6 +257,23 @@ fn short_queues_keep_half_of_the_limit_and_tiny_ones_stay() {
         bench.commit();
         assert_eq!(bench.main.queue.lock().paged_out().0, 0);
     }
+}
+
+#[test]
+fn tiny_queues_are_paged_out_before_they_fill_the_budget() {
+    const BUDGET_BYTES: usize = 1_000_000;
+    let bench = Bench::with_queues(1000);
+    let memory = bench.node.memory();
+    memory.set_limits(MemoryLimits::new(BUDGET_BYTES, BUDGET_BYTES));
+    for body in bodies(0..20, 150) {
+        bench.publish_to_all(&body);
+        for _ in 0..3 {
+            bench.commit();
+            bench.node.limit_memory(BUDGET_BYTES / 3);
+        }
+        assert!(memory.used() <= BUDGET_BYTES / 3 * 2, "{memory:?}");
+    }
+    assert_eq!(drained(&bench.crash()), Vec::from_iter(0..20));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use leveret_engine::{CREDIT_ARGUMENT, Flow, Probe, QueueId};
 use leveret_frontend::contract::Call;
-use leveret_frontend::memory::MemoryLimits;
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use crate::testing::amqp::{Amqp, table};
 use crate::testing::{Client, World, bodies};
@@ -48,6 +48,11 @@ fn read(world: &mut World, client: &mut Client) -> Vec<String> {
     taken
 }
 
+/// Returns whether deliveries wait on the second node for a connection to take them.
+fn has_deliveries(world: &World) -> bool {
+    world.node(1).unwrap().memory().used_for(MemoryUse::Deliveries) > 0
+}
+
 /// Returns `n` clients that each have one unread message.
 fn stall(world: &mut World, n: usize) -> Vec<Client> {
     let mut clients = Vec::new();
@@ -57,6 +62,18 @@ fn stall(world: &mut World, n: usize) -> Vec<Client> {
         clients.push(client);
     }
     clients
+}
+
+#[test]
+fn small_deliveries_count_in_the_budget_until_they_are_read() {
+    let mut world = two_nodes();
+    let mut stalled = stall(&mut world, 2);
+    let used = |world: &World| world.node(1).unwrap().memory().used();
+    assert_eq!(used(&world) / BODY_BYTES, 2);
+    for client in &mut stalled {
+        assert_eq!(read(&mut world, client).len(), 1);
+    }
+    assert_eq!(used(&world), 0);
 }
 
 #[test]
@@ -123,11 +140,10 @@ fn stream_reader_without_credit_frees_its_deliveries_and_gets_them_later() {
     publish(&mut world, queue, &sent[0]);
     let mut received = read(&mut world, &mut reader);
     sent[1..].iter().for_each(|body| publish(&mut world, queue, body));
-    let is_crowded = |world: &World| world.node(1).unwrap().origin().gate().is_crowded();
-    assert!(is_crowded(&world));
+    assert!(has_deliveries(&world));
 
     reader.request(Call::Flow { queue, consumer, flow: flow(2, 0) });
-    world.run_until("the deliveries are discarded", |world| !is_crowded(world));
+    world.run_until("the deliveries are discarded", |world| !has_deliveries(world));
     reader.request(Call::Flow { queue, consumer, flow: flow(3, 9) });
     (0..4).for_each(|_| received.extend(read(&mut world, &mut reader)));
     assert!(received == sent);
@@ -155,7 +171,7 @@ fn spooled(no_ack: bool) -> (World, QueueId, Amqp) {
         out.release(out.len_in_memory());
         run(&mut world);
     }
-    assert!(!client.session.is_node_crowded());
+    assert!(!has_deliveries(&world));
     let out = client.session.output();
     assert_eq!(out.len() / LARGE_BYTES, 2, "the first message, and one window");
     (world, queue, client)

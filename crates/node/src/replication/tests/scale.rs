@@ -228,7 +228,7 @@ fn memory_total_follows_publishes_and_deletions() {
             node.limit_memory(MEMORY_LIMIT);
             let queues = node.state().queues();
             let actual: usize = queues.all().iter().map(|cell| cell.queue.lock().memory()).sum();
-            assert_eq!(queues.usage().update(Vec::new()).memory_bytes, actual);
+            assert_eq!(queues.usage().update(Vec::new()).memory_bytes(), actual);
         }
     };
     assert_current(&many.world);

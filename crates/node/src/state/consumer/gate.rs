@@ -3,8 +3,8 @@
 //!
 //! Above a share of the memory budget, each leader that sends a further message is asked to hold
 //! the deliveries to the consumers that are behind. Large bodies and all other bytes each have a
-//! second bound, above which it holds them for all consumers. From half of that on the node is
-//! *crowded*, and the connections whose clients do not read move their deliveries to disk.
+//! second bound, above which it holds them for all consumers. The budget is exhausted before
+//! that, so the connections whose clients do not read move their deliveries to disk first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
 use leveret_engine::{Block, Corrupt, Delivery};
 use leveret_frontend::memory::{
-    MemoryBudget, MemoryLimits, UNCOUNTED_BYTES_MAX, untracked_bytes, with_guard,
+    Charge, MemoryBudget, MemoryLimits, MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes, with_guard,
 };
 use parking_lot::Mutex;
 
@@ -23,14 +23,12 @@ use crate::state::{Peers, unpack_received};
 /// The divisor of the memory budget that gives the first bound.
 const UNREAD_SHARE: usize = 3;
 
-/// The second bound of large bodies, in messages of the largest size that needs no turn.
+/// The second bound of large bodies, in messages of the largest size that needs no turn. It is at
+/// least the memory budget.
 const UNREAD_LARGEST_MAX: usize = 3;
 
 /// The second bound of all other bytes, as a multiple of the memory budget.
 const UNREAD_SMALL_TIMES_MAX: usize = 2;
-
-/// The divisor of the second bounds above which the node is crowded.
-const CROWDED_SHARE: usize = 2;
 
 /// Stops and resumes the deliveries from other nodes.
 pub(crate) struct DeliveryGate {
@@ -58,19 +56,13 @@ struct Unread {
 
 impl Unread {
     fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
-        self.hold_with(1, limits)
-    }
-
-    /// Returns the hold if the second bounds were divided by `divisor`.
-    fn hold_with(&self, divisor: usize, limits: MemoryLimits) -> DeliveryHold {
-        let first_bound = limits.total / UNREAD_SHARE;
         let small_max = limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX);
         let large_max = limits.largest_without_turn().saturating_mul(UNREAD_LARGEST_MAX);
-        if self.large_bytes + self.small_bytes <= first_bound {
+        if self.large_bytes + self.small_bytes <= limits.total / UNREAD_SHARE {
             DeliveryHold::Off
-        } else if self.small_bytes > small_max / divisor {
+        } else if self.small_bytes > small_max {
             DeliveryHold::AllSizes
-        } else if self.large_bytes <= large_max.max(first_bound) / divisor {
+        } else if self.large_bytes <= large_max.max(limits.total) {
             DeliveryHold::Behind
         } else {
             DeliveryHold::All
@@ -121,14 +113,6 @@ impl DeliveryGate {
         })
     }
 
-    /// Returns whether the unread deliveries are near a second bound, or hold a part of the budget
-    /// that others may wait for.
-    pub(crate) fn is_crowded(&self) -> bool {
-        let unread = self.unread.lock();
-        unread.hold_with(CROWDED_SHARE, self.memory.limits()) > DeliveryHold::Behind
-            || unread.large_bytes > 0 && (self.memory.is_exhausted() || self.memory.has_huge())
-    }
-
     /// Decodes the block of a delivery. Its large bodies count until they are dropped.
     pub(crate) fn unpack(
         self: &Arc<Self>,
@@ -140,8 +124,8 @@ impl DeliveryGate {
             if body.len() <= UNCOUNTED_BYTES_MAX {
                 return body;
             }
-            let charge = self.charge(leader, Part::LargeBody(body.len()));
-            with_guard(body, charge)
+            let count = self.count(leader, Part::LargeBody(body.len()));
+            with_guard(body, count)
         });
         Ok(block)
     }
@@ -149,16 +133,19 @@ impl DeliveryGate {
     /// Counts the bytes of a delivery that [`Self::unpack`] does not.
     pub(crate) fn charge_rest(self: &Arc<Self>, leader: NodeId, block: &Block) -> UnreadCharge {
         let bytes = size_of::<Delivery>() + size_of::<Block>() + untracked_bytes(block);
-        self.charge(leader, Part::Rest(bytes))
+        UnreadCharge {
+            _count: self.count(leader, Part::Rest(bytes)),
+            _charge: self.memory.charge(MemoryUse::Deliveries, bytes),
+        }
     }
 
-    fn charge(self: &Arc<Self>, leader: NodeId, part: Part) -> UnreadCharge {
+    fn count(self: &Arc<Self>, leader: NodeId, part: Part) -> Counted {
         let mut unread = self.unread.lock();
         let hold = unread.add(leader, part, self.memory.limits());
         if hold != DeliveryHold::Off {
             self.request_hold(leader, hold);
         }
-        UnreadCharge { part, gate: Arc::clone(self) }
+        Counted { part, gate: Arc::clone(self) }
     }
 
     /// Asks a leader for as much of a hold as the feature level has.
@@ -172,13 +159,19 @@ impl DeliveryGate {
     }
 }
 
-/// Counts a part of a delivery until it is dropped.
+/// Counts a delivery, besides its large bodies, until it is dropped.
 pub(crate) struct UnreadCharge {
+    _count: Counted,
+    _charge: Charge,
+}
+
+/// Counts a part of a delivery at the gate until it is dropped.
+struct Counted {
     part: Part,
     gate: Arc<DeliveryGate>,
 }
 
-impl Drop for UnreadCharge {
+impl Drop for Counted {
     fn drop(&mut self) {
         let limits = self.gate.memory.limits();
         let mut unread = self.gate.unread.lock();

@@ -56,8 +56,8 @@ impl RelayedGrant {
     }
 
     /// Holds a report behind the deliveries in `inbox`. Removes and returns those that exceed the
-    /// credit, if the leader has followed the last flow. Those of a stream stay until the node is
-    /// crowded: no other consumer needs them.
+    /// credit, if the leader has followed the last flow. Those of a stream stay until memory is
+    /// short: no other consumer needs them.
     pub(super) fn hold(
         &mut self,
         mut report: Report,

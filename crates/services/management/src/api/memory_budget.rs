@@ -1,4 +1,4 @@
-//! The node's memory budget for large messages, as the API shows it.
+//! The node's memory budget, as the API shows it.
 
 use super::connection_names;
 use crate::state::Management;

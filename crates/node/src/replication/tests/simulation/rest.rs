@@ -36,7 +36,11 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
         // A stream keeps its messages, but need not do so in memory.
         node.limit_memory(0);
         for purpose in MEMORY_USES {
-            let base = if purpose == MemoryUse::Logs { window_bytes(node) } else { 0 };
+            let base = match purpose {
+                MemoryUse::Logs => window_bytes(node),
+                MemoryUse::Queued => block_bytes(node),
+                _ => 0,
+            };
             let bytes = node.memory().used_for(purpose).saturating_sub(base);
             ensure!(bytes == 0, "M3: machine {at} keeps {bytes} bytes for {purpose:?}");
         }
@@ -186,4 +190,10 @@ fn window_bytes(node: &Node) -> usize {
         |cell: &QueueCell| Some(cell.replica.lock().as_ref()?.replica()?.log().byte_len());
     let bytes: usize = cells.iter().filter_map(|cell| log_bytes(cell)).sum();
     bytes.min(Limits::get().commit_window_bytes as usize)
+}
+
+/// Returns the memory of the blocks in a node's queues. Paging spares those of short streams.
+fn block_bytes(node: &Node) -> usize {
+    let cells = node.state().queues().all();
+    cells.iter().map(|cell| cell.queue.lock().log().block_memory()).sum()
 }

@@ -252,7 +252,10 @@ impl Run {
         let awaits_check = node.state().journal().pressure().is_behind();
         let limit =
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
-        limit.inspect(|bytes| node.limit_memory(*bytes));
+        if let Some(bytes) = limit {
+            node.limit_memory(bytes);
+            Watch::check_blocks_count(machine, node);
+        }
         node.chunk_loader().review_stalled_consumers(self.scene.world.time());
         node.resources().review_huge_turns(self.scene.world.time());
     }

@@ -31,13 +31,16 @@ const NODE_TIMERS_MAX: usize = 7;
 const REFUSED_AFTER_MS: u64 = 60_000;
 
 /// All uses of the memory budget.
-pub(super) const MEMORY_USES: [MemoryUse; 6] = [
+pub(super) const MEMORY_USES: [MemoryUse; 9] = [
     MemoryUse::Uploads,
     MemoryUse::Messages,
     MemoryUse::Reads,
+    MemoryUse::Queued,
+    MemoryUse::Deliveries,
     MemoryUse::Output,
     MemoryUse::Unstored,
     MemoryUse::Logs,
+    MemoryUse::HeldInput,
 ];
 
 #[derive(Default)]
@@ -159,6 +162,19 @@ impl Watch {
         let uses = [MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Logs];
         let counted: usize = uses.map(|purpose| node.memory().used_for(purpose)).iter().sum();
         assert!(held <= counted, "M4: machine {machine} counts {counted} of {held} body bytes");
+    }
+
+    /// Checks that a memory check has counted all other bytes of those queues' blocks (M4).
+    pub(super) fn check_blocks_count(machine: usize, node: &Node) {
+        let small_bytes = |cell: &Arc<QueueCell>| {
+            let queue = cell.queue.lock();
+            let bodies = queue.log().shared_bodies().map(|body| body.len());
+            queue.log().block_memory()
+                - bodies.filter(|len| *len > UNCOUNTED_BYTES_MAX).sum::<usize>()
+        };
+        let held: usize = node.state().queues().all().iter().map(small_bytes).sum();
+        let counted = node.memory().used_for(MemoryUse::Queued);
+        assert!(held <= counted, "M4: machine {machine} counts {counted} of {held} block bytes");
     }
 
     /// Returns whether a quorum queue is known to lack a possible leader in some majority.
