@@ -238,10 +238,20 @@ fn small_messages_reach_thousands_of_queues() {
 
 #[test]
 fn idle_publishers_of_a_wide_fan_out_raise_no_alarm() {
-    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
-    bind_widely(&nodes, 4100);
+    leave_publishers_idle(1, 4100);
+}
+
+#[test]
+fn idle_publishers_of_another_nodes_queues_raise_no_alarm() {
+    leave_publishers_idle(3, 1200);
+}
+
+/// Has 100 clients of the last node publish one message each to the queues of the first.
+fn leave_publishers_idle(n_nodes: usize, n_queues: usize) {
+    let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, n_queues);
     let publish = |_| {
-        let mut publisher = Client::connect(nodes.brokers()[0]);
+        let mut publisher = Client::connect(nodes.brokers()[n_nodes - 1]);
         publisher.confirms(1);
         publisher.publish_confirmed(1, &Outgoing::new("amq.fanout", "", vec![7]));
         publisher

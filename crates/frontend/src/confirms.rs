@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use leveret_model::{Confirm, ConfirmOutcome};
 
+use crate::reuse;
 use crate::stats::ExchangeIndex;
 use crate::tag_runs::{Run, RunValue, TagRuns};
 
@@ -212,6 +213,7 @@ impl ConfirmTracker {
         for tag in self.nacked.drain(..) {
             send(Confirmation::Nack { tag });
         }
+        self.release_lists();
         flushed
     }
 
@@ -232,7 +234,14 @@ impl ConfirmTracker {
             send(first..first + u64::from(n), ConfirmOutcome::Accepted);
         }
         nacked.for_each(|tag| send(tag..tag + 1, ConfirmOutcome::Rejected));
+        self.release_lists();
         flushed
+    }
+
+    #[inline]
+    fn release_lists(&mut self) {
+        reuse::release(&mut self.acked);
+        reuse::release(&mut self.nacked);
     }
 }
 

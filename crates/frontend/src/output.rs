@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use self::withheld::WithheldSet;
 use crate::limits::RESPONSE_BYTES_MAX;
+use crate::reuse;
 
 /// The largest frame buffer that is reused. Only a burst of direct replies or returns exceeds it,
 /// and its memory must not stay with the connection.
@@ -237,11 +238,15 @@ impl Output {
         self.len_in_memory() > 0 || self.withheld_memory() > 0
     }
 
-    /// Frees the buffer if it is empty.
+    /// Frees the buffer and the lists that are empty.
     #[doc(hidden)]
     pub fn free_buffer(&mut self) {
         if self.tail.is_empty() {
             (self.tail, self.allocated) = (BytesMut::new(), 0);
+        }
+        reuse::release_if_empty(&mut self.shared);
+        for spans in [&mut self.deliveries, &mut self.direct_replies, &mut self.returns] {
+            reuse::release_if_empty(&mut spans.ranges);
         }
     }
 

@@ -6,6 +6,8 @@ use std::ops::{Range, RangeInclusive};
 
 use leveret_model::seq::RangeSet;
 
+use crate::reuse;
+
 /// The entries of one publisher whose outcomes are not sent yet. Tags count from 0.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
@@ -81,6 +83,7 @@ impl Entries {
         run.first_id = run.first_id.wrapping_add(n_entries);
         run.n_entries -= n_entries;
         self.runs.pop_front_if(|run| run.n_entries == 0);
+        reuse::release_if_empty(&mut self.runs);
         self.first_tag = tags.end;
         self.refused.remove(tags.clone());
         let n_messages = self.answered.remove(tags);

@@ -25,6 +25,7 @@ use crate::error::ErrorReply;
 use crate::objects::{CONSUMER_BYTES, ObjectCharge};
 use crate::publisher::message::encode_address;
 use crate::publisher::{check_user_id, reserved};
+use crate::reuse;
 use crate::stats::ChannelStats;
 
 /// A publisher to one stream.
@@ -288,6 +289,7 @@ impl StreamPublisher {
         stats: &mut ChannelStats,
         mut send: impl FnMut(RangeInclusive<u64>, EntryOutcome),
     ) {
+        reuse::release(&mut self.sections);
         while let Some(ReadyEntries { ids, n_messages, is_stored }) = self.entries.take_ready() {
             if is_stored {
                 if let Some(counters) = &self.counters {

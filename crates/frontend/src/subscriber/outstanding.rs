@@ -27,6 +27,7 @@ use crate::error::ErrorReply;
 use crate::limits::TRANSACTION_ACKS_MAX;
 use crate::lock::DetachedLock;
 use crate::publisher::message::Message;
+use crate::reuse;
 use crate::tag_runs::Run;
 use crate::unacked::{Delivered, Unacked};
 
@@ -251,6 +252,7 @@ impl Outstanding {
         for run in runs.drain(..) {
             self.settle_run(run, how, cx, free);
         }
+        reuse::release(&mut runs);
         self.scratch_runs = runs;
     }
 

@@ -371,6 +371,15 @@ impl Producer {
         }
     }
 
+    /// Frees its lists if all is confirmed. A connection has a producer for each queue that it has
+    /// ever published to, and no budget counts an idle one.
+    pub(super) fn release_if_idle(&mut self) {
+        if self.sent.is_empty() {
+            debug_assert!(self.open.is_empty(), "an open publish has its block");
+            (self.sent, self.open) = Default::default();
+        }
+    }
+
     /// Returns when the oldest unconfirmed publish was received.
     pub(super) fn oldest_unconfirmed_at(&self) -> Option<Timestamp> {
         self.sent.front().map(|sent| sent.published_at)
@@ -469,6 +478,20 @@ mod tests {
             );
         }
         all
+    }
+
+    #[test]
+    fn only_an_idle_producer_frees_its_lists_and_its_numbers_go_on() {
+        let mut publisher = Producer::new(PRODUCER, None);
+        push(&mut publisher, 3, 11);
+        publisher.release_if_idle();
+        assert_eq!(drain_unsent(&mut publisher), [(0, 1, 3)]);
+        publisher.open.remove(1..4);
+        publisher.forget_confirmed();
+        publisher.release_if_idle();
+        assert_eq!(publisher.sent.capacity(), 0);
+        push(&mut publisher, 1, 14);
+        assert_eq!(drain_unsent(&mut publisher), [(0, 4, 1)]);
     }
 
     #[test]

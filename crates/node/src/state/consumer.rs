@@ -25,6 +25,7 @@ use leveret_engine::{
     Corrupt, Delivery, Flow, QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
 };
 use leveret_frontend::contract::Event;
+use leveret_frontend::reuse;
 use parking_lot::Mutex;
 
 use self::grant::RelayedGrant;
@@ -352,6 +353,8 @@ impl ProxyConsumer {
         if front.n == 0 {
             inbox.deliveries.pop_front();
             inbox.charges.pop_front();
+            reuse::release_if_empty(&mut inbox.deliveries);
+            reuse::release_if_empty(&mut inbox.charges);
         } else if n < fits {
             taken.is_held_up = inbox.held_up == 0 && !self.spec.no_ack;
             inbox.held_up += 1;

@@ -14,6 +14,7 @@ use leveret_amqp10::{
 };
 use leveret_frontend::contract::{Broker, Call, Event};
 use leveret_frontend::objects::ObjectCharge;
+use leveret_frontend::reuse;
 use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Access, Answer, ChannelInfo, ChannelStats, ClientState, Output, Publisher, Run, RunValue as _,
@@ -215,6 +216,7 @@ impl Amqp10Session {
                 result
             })?;
         }
+        reuse::release(&mut runs);
         self.settled_runs = runs;
         self.mark_starved();
         if !settled && is_applied {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use leveret_frontend::Output;
+use leveret_frontend::{Output, reuse};
 
 use crate::fault::Fault;
 use crate::frame::Version;
@@ -105,5 +105,6 @@ impl Responses {
                 Response::Error(fault) => put_error(&fault, version, out),
             }
         }
+        reuse::release_if_empty(&mut self.waiting);
     }
 }

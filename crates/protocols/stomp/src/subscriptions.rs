@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_frontend::subscriber::{Consumer, DeliverySink, Outgoing};
-use leveret_frontend::{Output, Subscriber};
+use leveret_frontend::{Output, Subscriber, reuse};
 use leveret_model::{Body, Delivery, Settlement};
 
 use crate::destination::{self, TEMP_QUEUE};
@@ -188,6 +188,7 @@ impl Subscriptions {
         if runs[0].is_empty() {
             runs.pop_front();
         }
+        reuse::release_if_empty(runs);
         if runs.is_empty() && !self.by_tag.contains_key(&settle.consumer) {
             self.unsettled.remove(&settle.consumer);
         }

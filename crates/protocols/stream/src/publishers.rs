@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use leveret_frontend::Access;
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::stream::{EntryOutcome, PublisherEvent, StreamPublisher};
+use leveret_frontend::{Access, reuse};
 use leveret_model::view::streams::StreamPublisherView;
 use leveret_model::{BrokerError, ChannelKey, Permission};
 
@@ -292,6 +292,7 @@ impl Publisher {
             self.n_errored += n_ids;
             has_errors = true;
         }
+        reuse::release(outcomes);
         has_errors && !self.inner.reference().is_empty()
     }
 

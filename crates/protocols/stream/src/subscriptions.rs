@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::memory::{Charge, MemoryUse};
+use leveret_frontend::reuse;
 use leveret_frontend::stream::{self, ReadRequest, ReaderEvent, StreamReader};
 use leveret_frontend::subscriber::Consumers;
 use leveret_frontend::{ChannelStats, ClientState, ConsumerInfo, Output};
@@ -351,6 +352,7 @@ impl Subscription {
         self.reader.set_reading(is_ready && self.n_credits > 0, &mut cx.for_reader());
         if self.surplus.is_empty() {
             self.surplus_charge = None;
+            reuse::release_if_empty(&mut self.surplus);
         } else if self.surplus_charge.is_none() {
             let runs = self.surplus.make_contiguous();
             let by_block = runs.chunk_by(|one, next| Arc::ptr_eq(&one.block, &next.block));

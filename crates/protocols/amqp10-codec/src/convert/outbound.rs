@@ -242,6 +242,7 @@ impl Outbound {
         release(&mut self.prefix);
         release(&mut self.properties);
         self.cuts = Vec::new();
+        self.address = String::new();
         self.repeatable_bytes = None;
         self.to_basic.release();
     }

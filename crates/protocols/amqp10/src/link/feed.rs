@@ -11,6 +11,7 @@ use leveret_amqp10::Outbound;
 use leveret_amqp10::condition::{ILLEGAL_STATE, INVALID_FIELD};
 use leveret_frontend::ChannelStats;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::reuse;
 use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, Input, LinkFlow, Modification,
     ModifyError, Outgoing, SubscribeContext, Tags, failed_deliveries,
@@ -145,6 +146,7 @@ impl QueueFeed {
         for tag in self.skipped.drain(..) {
             _ = self.credit.subscriber.settle(Tags::One(tag), Settlement::Ack, cx);
         }
+        reuse::release(&mut self.skipped);
         if let Some(tag) = sender.last_settled.take() {
             // It fails only for a message that was taken back while its frames waited.
             _ = self.credit.subscriber.settle(Tags::Through(tag), Settlement::Ack, cx);

@@ -10,7 +10,7 @@ use std::io;
 
 use leveret_amqp10::{Cut, Delivery, Interleaved, Stored};
 use leveret_amqp10_records::stored_form;
-use leveret_frontend::{Output, Withheld};
+use leveret_frontend::{Output, Withheld, reuse};
 use leveret_model::{BODY_BY_REFERENCE, Body, Record};
 
 use super::Identity;
@@ -252,7 +252,9 @@ impl Sender {
                 }
                 self.held_bytes -= message.len;
             }
-            let Some(next) = self.held.pop_front() else { return };
+            let Some(next) = self.held.pop_front() else {
+                return reuse::release_if_empty(&mut self.held);
+            };
             if next.tag.is_some_and(&is_taken_back) {
                 self.held_bytes -= next.len;
                 next.bytes.skip(next.len);

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_frontend::contract::Broker;
-use leveret_frontend::{ClientState, Confirmation, Output, check_body_size};
+use leveret_frontend::{ClientState, Confirmation, Output, check_body_size, reuse};
 use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
@@ -412,6 +412,7 @@ impl Publishes {
             let kind = if qos == 1 { AckKind::Ack } else { AckKind::Received };
             put_ack(out.buf(), version, kind, id, reason);
         }
+        reuse::release_if_empty(&mut self.unanswered);
         Ok(())
     }
 }

@@ -15,6 +15,10 @@ use std::sync::Arc;
 /// The smallest prefetch that is delivered in two halves; see [`Consumer::burst`].
 const BURST_PREFETCH_MIN: u32 = 256;
 
+/// The runs for which a consumer keeps room once it has taken all. Beside other consumers each
+/// message is a run, and no budget counts that room.
+const RUNS_KEPT: usize = 256;
+
 /// A run of `n` messages starting at `first` that is assigned to a consumer and not yet taken.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) struct Assigned {
@@ -277,6 +281,9 @@ impl Consumer {
             front.n -= n;
             if front.n == 0 {
                 self.assigned.pop_front();
+                if self.assigned.capacity() > RUNS_KEPT && self.assigned.is_empty() {
+                    self.assigned = VecDeque::new();
+                }
             }
         }
     }

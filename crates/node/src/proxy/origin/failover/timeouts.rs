@@ -12,13 +12,15 @@ use leveret_frontend::{Unstored, UnstoredCause};
 
 use super::OriginFailover;
 use crate::proxy::origin::credit::resend_held_up;
+use crate::proxy::producer::Producer;
 use crate::proxy::table::{Followed, QueueProxy};
 use crate::state::{Service, Turn};
 
 impl OriginFailover {
     /// Nacks the publishes, fails the requests and cancels the consumers that have waited too long,
     /// sends the requests that need wait no longer, and repeats the reports of held-up consumers.
-    /// Tells the memory budget which publishes still wait. Called at each lease renewal.
+    /// Tells the memory budget which publishes still wait, and frees the lists of idle producers.
+    /// Called at each lease renewal.
     pub(crate) fn apply_timeouts(&self, now: Timestamp) {
         let mut turn = Turn::new(now);
         let mut stalled = StalledPublishes::default();
@@ -28,8 +30,10 @@ impl OriginFailover {
             let has_requests = !requests.is_empty();
             self.review(proxy, requests, &mut turn);
             resend_held_up(&self.peers, proxy);
-            proxy.state.lock().add_stalled_publishes(&mut stalled);
-            has_requests || proxy.state.lock().needs_review()
+            let mut state = proxy.state.lock();
+            state.add_stalled_publishes(&mut stalled);
+            state.producers.values_mut().for_each(Producer::release_if_idle);
+            has_requests || state.needs_review()
         });
         self.state.memory().set_stalled_publishes(stalled);
         self.state.finish(&mut turn);
