@@ -101,7 +101,7 @@ pub struct Limits {
     /// of a record that it must write atomically with checkpoints.
     #[doc(hidden)]
     pub huge_record_bytes: u64,
-    /// A queue with fewer bytes of resident blocks is paged out only if such queues fill half of
+    /// A queue with fewer bytes of resident blocks is paged out only if short queues fill half of
     /// the memory budget, because the chunk's index entries take much of the memory that it frees.
     pub paged_bytes_min: usize,
     /// The bytes that one turn of a commit adds to queues. It is lower on a node with little

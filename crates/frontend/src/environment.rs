@@ -30,7 +30,7 @@ pub struct Environment {
     pub level: Arc<AppliedLevel>,
     /// The identity of this process in its cluster, or `None` on a standalone broker.
     pub process: Option<NodeProcess>,
-    /// The budget for large messages.
+    /// The memory budget for messages.
     pub memory: Arc<MemoryBudget>,
     /// The totals of what clients have created, unless the broker does not count that.
     pub objects: Option<Arc<ObjectLedger>>,

@@ -206,6 +206,14 @@ impl MemoryBudget {
         self.by_use[purpose as usize].load(Ordering::Relaxed)
     }
 
+    /// Returns the bytes of small messages in queues and on their way to clients. They take room,
+    /// but have bounds of their own and ask for none, so nothing may wait for them for good.
+    #[must_use]
+    pub fn bulk(&self) -> usize {
+        let uses = [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
+        uses.map(|purpose| self.used_for(purpose)).iter().sum()
+    }
+
     /// Records the size of the logs of unavailable queues, which neither grow nor shrink.
     #[doc(hidden)]
     pub fn set_pinned_log_bytes(&self, bytes: usize) {
@@ -363,12 +371,11 @@ impl MemoryBudget {
     }
 
     fn usage(&self) -> Usage {
-        let bulk = [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
         Usage {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
             reads: self.used_for(MemoryUse::Reads),
-            bulk: bulk.map(|purpose| self.used_for(purpose)).iter().sum(),
+            bulk: self.bulk(),
             pinned: self.pinned_log_bytes(),
             limits: self.limits(),
         }

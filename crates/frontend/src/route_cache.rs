@@ -19,7 +19,7 @@ const SETS: usize = ROUTES_CACHED / WAYS;
 
 /// The target queues of all routes beyond which a wide route replaces the others. No budget counts
 /// them, and an idle channel keeps them.
-const TARGETS_MAX: usize = 4096;
+const TARGETS_MAX: usize = 16 * 1024;
 
 /// The target queues of one address.
 #[derive(Debug, Default)]

@@ -198,7 +198,7 @@ impl Node {
         /// Returns the state that all client connections share.
         #[doc(hidden)]
         pub fn environment() -> &Environment;
-        /// Returns the memory budget of large messages. It is unlimited until its limits are set.
+        /// Returns the memory budget of messages. It is unlimited until its limits are set.
         #[doc(hidden)]
         #[must_use]
         pub fn memory() -> &Arc<MemoryBudget>;

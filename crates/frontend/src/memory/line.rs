@@ -63,8 +63,7 @@ pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) uploads: usize,
     pub(super) reads: usize,
-    /// The small messages in queues and on their way to clients. They take room, but have bounds
-    /// of their own and wait for no reservation, so they must not keep one waiting for good.
+    /// See [`MemoryBudget::bulk`](super::MemoryBudget::bulk).
     pub(super) bulk: usize,
     /// The logs of unavailable queues.
     pub(super) pinned: usize,

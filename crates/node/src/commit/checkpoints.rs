@@ -29,10 +29,6 @@ const REPLICA_STEPS: usize = 8;
 /// are paged out only while together they use more than half of the memory limit.
 const SHORT_BELOW: usize = 256 * 1024;
 
-/// The divisor of the memory budget that gives the room for queues below
-/// [`Limits::paged_bytes_min`]. Beyond it they are paged out like other short queues.
-const TINY_QUEUES_SHARE: usize = 2;
-
 /// The most bytes of live messages that are written again to free records on a nearly full disk.
 const EXHAUSTED_REWRITE_BYTES_MAX: usize = 256 * 1024;
 
@@ -249,6 +245,7 @@ impl Checkpointer {
     }
 
     /// Returns the queues that may be paged out, each with the memory of its blocks, largest first.
+    /// The smallest are left out, as far as they and the spared short queues fit half of the budget.
     fn paging_candidates(&self) -> Vec<(usize, Arc<QueueCell>)> {
         let sized = |cell: Arc<QueueCell>| {
             let memory = cell.queue.lock().log().block_memory();
@@ -256,7 +253,7 @@ impl Checkpointer {
         };
         let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
         cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
-        let mut room = self.state.memory().limits().total / TINY_QUEUES_SHARE;
+        let mut room = self.state.memory().limits().total.saturating_sub(self.memory.limit()) / 2;
         while let Some((memory, _)) =
             cells.pop_if(|(memory, _)| *memory < Limits::get().paged_bytes_min && *memory <= room)
         {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use leveret_engine::Timestamp;
+use leveret_frontend::memory::MemoryUse;
 use tracing::{info, warn};
 
 use crate::proxy::OriginProxy;
@@ -45,8 +46,11 @@ impl<'a> Resources<'a> {
     pub fn limit_objects(self, limit: u64, resident: impl FnOnce() -> u64) {
         let topology = self.state.topology();
         let estimate = topology.read().object_bytes() + self.state.objects().used() as u64;
-        let is_full = estimate > limit / CAUSE_SHARE
-            && resident().saturating_sub(self.state.memory().used() as u64) > limit;
+        let memory = self.state.memory();
+        // Small bodies that queues share count once for each, and so far more than is resident.
+        let messages = memory.used().saturating_sub(memory.used_for(MemoryUse::Queued));
+        let is_full =
+            estimate > limit / CAUSE_SHARE && resident().saturating_sub(messages as u64) > limit;
         if topology.read().is_memory_full() == is_full {
             return;
         }

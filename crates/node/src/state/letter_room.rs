@@ -49,8 +49,13 @@ impl LetterRoom<'_> {
     fn admits_body(self, bytes: usize) -> bool {
         let memory = self.0.memory();
         let limits = memory.limits();
-        bytes <= limits.huge
-            || memory.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
+        bytes <= limits.huge || self.used() <= limits.total + memory.pinned_log_bytes() + 2 * bytes
+    }
+
+    /// Returns the part of the budget for which letters wait.
+    fn used(self) -> usize {
+        let memory = self.0.memory();
+        memory.used().saturating_sub(memory.bulk())
     }
 
     /// Returns whether the copies of a message, which take `bytes` in all, are made in steps.
@@ -70,9 +75,8 @@ impl LetterRoom<'_> {
         if self.0.fan_outs().has_set_aside(target) {
             return true;
         }
-        let memory = self.0.memory();
-        let used = memory.used();
-        let total = memory.limits().total;
+        let used = self.used();
+        let total = self.0.memory().limits().total;
         let free = total.saturating_sub(used);
         if used <= free {
             return false;
@@ -143,4 +147,26 @@ impl LetterRoom<'_> {
 
 fn fan_out(topology: &Topology, vhost: &str, exchange: &str) -> usize {
     topology.vhost(vhost).map_or(0, |vhost| vhost.fan_out(exchange))
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_frontend::memory::MemoryLimits;
+
+    use super::*;
+    use crate::testing::amqp::Standalone;
+
+    #[test]
+    fn letters_wait_for_large_messages_but_not_for_small_ones_that_fill_the_budget() {
+        let broker = Standalone::new();
+        let (target, memory) = (broker.queue("q", &[]), broker.node.memory());
+        memory.set_limits(MemoryLimits { total: 1000, overdraft: 1000, huge: 100 });
+        let waits_beside = |purpose| {
+            let _others = memory.charge(purpose, 2000);
+            let room = LetterRoom(broker.node.state());
+            [!room.admits_body(200), room.holds_back(target, || 100)]
+        };
+        let uses = [MemoryUse::Messages, MemoryUse::Queued, MemoryUse::Deliveries];
+        assert_eq!(uses.map(waits_beside), [[true; 2], [false; 2], [false; 2]]);
+    }
 }

@@ -271,7 +271,7 @@ fn tiny_queues_are_paged_out_before_they_fill_the_budget() {
             bench.commit();
             bench.node.limit_memory(BUDGET_BYTES / 3);
         }
-        assert!(memory.used() <= BUDGET_BYTES / 3 * 2, "{memory:?}");
+        assert!(memory.used() <= BUDGET_BYTES / 2, "{memory:?}");
     }
     assert_eq!(drained(&bench.crash()), Vec::from_iter(0..20));
 }

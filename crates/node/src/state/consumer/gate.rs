@@ -24,7 +24,7 @@ use crate::state::{Peers, unpack_received};
 const UNREAD_SHARE: usize = 3;
 
 /// The second bound of large bodies, in messages of the largest size that needs no turn. It is at
-/// least the memory budget.
+/// least one such message above the memory budget, so that moving them to disk begins earlier.
 const UNREAD_LARGEST_MAX: usize = 3;
 
 /// The second bound of all other bytes, as a multiple of the memory budget.
@@ -57,12 +57,13 @@ struct Unread {
 impl Unread {
     fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
         let small_max = limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX);
-        let large_max = limits.largest_without_turn().saturating_mul(UNREAD_LARGEST_MAX);
+        let largest = limits.largest_without_turn();
+        let large_max = largest.saturating_mul(UNREAD_LARGEST_MAX).max(limits.total + largest);
         if self.large_bytes + self.small_bytes <= limits.total / UNREAD_SHARE {
             DeliveryHold::Off
         } else if self.small_bytes > small_max {
             DeliveryHold::AllSizes
-        } else if self.large_bytes <= large_max.max(limits.total) {
+        } else if self.large_bytes <= large_max {
             DeliveryHold::Behind
         } else {
             DeliveryHold::All
@@ -191,12 +192,12 @@ mod tests {
         let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
         let mut unread = Unread::default();
         assert_eq!(unread.add(NodeId(1), Part::LargeBody(100), limits), DeliveryHold::Off);
-        assert_eq!(unread.add(NodeId(2), Part::LargeBody(200), limits), DeliveryHold::Behind);
+        assert_eq!(unread.add(NodeId(2), Part::LargeBody(300), limits), DeliveryHold::Behind);
         assert_eq!(unread.add(NodeId(3), Part::LargeBody(2), limits), DeliveryHold::All);
         assert!(unread.remove(Part::LargeBody(1), limits).is_empty());
         assert_eq!(unread.remove(Part::LargeBody(1), limits), BTreeSet::from([NodeId(3)]));
         assert_eq!(unread.hold(limits), DeliveryHold::Behind);
-        assert!(unread.remove(Part::LargeBody(199), limits).is_empty());
+        assert!(unread.remove(Part::LargeBody(299), limits).is_empty());
         assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
         assert!(unread.remove(Part::LargeBody(100), limits).is_empty());
     }

@@ -7,8 +7,8 @@ use super::section::Section;
 use super::to_basic::ToBasic;
 use super::values::{string_or_binary, ttl};
 use super::{
-    Basic, EMPTY_GROUP_ID, ENCODED_TYPE, EXCHANGE_ANNOTATION, MESSAGE_ID_HEADER, PERSISTENT,
-    ROUTING_KEY_ANNOTATION, from_basic, mqtt, release,
+    Basic, EMPTY_GROUP_ID, ENCODED_TYPE, EXCHANGE_ANNOTATION, KEPT_BYTES_MAX, MESSAGE_ID_HEADER,
+    PERSISTENT, ROUTING_KEY_ANNOTATION, from_basic, mqtt, release,
 };
 use crate::composite::{Field, take_descriptor};
 use crate::message::{ANNOTATIONS, DELIVERY_ANNOTATIONS, EncodedHead, decode_tail, put_entries};
@@ -242,7 +242,8 @@ impl Outbound {
         release(&mut self.prefix);
         release(&mut self.properties);
         self.cuts = Vec::new();
-        self.address = String::new();
+        self.address.clear();
+        self.address.shrink_to(KEPT_BYTES_MAX);
         self.repeatable_bytes = None;
         self.to_basic.release();
     }
