@@ -201,7 +201,10 @@ impl Watch {
             *ever = log_bytes.max(*ever);
         }
         if let Some(limits) = scene.plan.resources.budget {
-            let held = node.memory().used();
+            // Other bounds apply to these, and a body that queues share counts once for each.
+            let small = [MemoryUse::Queued, MemoryUse::Deliveries];
+            let small_bytes: usize = small.map(|it| node.memory().used_for(it)).iter().sum();
+            let held = node.memory().used() - small_bytes;
             let max = limits.total + limits.largest_without_turn();
             if held > limits.member_peak() && !self.has_exceeded_budget {
                 self.has_exceeded_budget = true;
