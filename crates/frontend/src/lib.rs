@@ -36,7 +36,6 @@
 //! | `access` | permission checks and topology lookups |
 //! | `client` | [`ClientState`]: identity, counters and the batching of settlements |
 //! | `turn_budget` | the messages that one turn may route |
-//! | `reuse` | the size of the buffers that a connection keeps |
 //! | `broker` | `Broker`, with its calls, events and reports |
 //! | `environment` | `Environment`: the settings, feature level, budgets and counters of a node |
 //! | `lock` | the locks on deliveries that outlast their consumers |
@@ -54,6 +53,7 @@
 //! | `deferred` | polls a backend's future |
 //! | `small_map` | a map whose first entry needs no allocation |
 //! | `limits` | the fixed limits |
+//! | `reuse` | the size of the buffers that a connection keeps |
 
 #![forbid(unsafe_code)]
 

@@ -245,7 +245,7 @@ impl Checkpointer {
     }
 
     /// Returns the queues that may be paged out, each with the memory of its blocks, largest first.
-    /// The smallest are left out, as far as they and the spared short queues fit half of the budget.
+    /// The smallest are left out, while they and the spared short queues fit half of the budget.
     fn paging_candidates(&self) -> Vec<(usize, Arc<QueueCell>)> {
         let sized = |cell: Arc<QueueCell>| {
             let memory = cell.queue.lock().log().block_memory();

@@ -328,7 +328,7 @@ pub(in crate::queue) fn read_chunk(
 }
 
 /// Decodes the stored chunk of a slot, which has `n` positions from `first`, and checks that it
-/// holds the `live` records. Only large bodies are slices of `data`, which keep all of it in memory.
+/// holds the `live` records. Only large bodies are slices, which keep all of `data` in memory.
 pub(super) fn load_chunk(
     data: &Bytes,
     (first, n): (Seq, u32),
