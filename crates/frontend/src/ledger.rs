@@ -34,7 +34,8 @@ const STREAM_SHARE: usize = 1024;
 /// The objects get a seventh of this much memory, and a third of the rest.
 const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 
-/// The divisor of the memory that gives the node's default bound on transactions.
+/// The divisor of the memory that gives the node's default bound on transactions, and that on
+/// cached routes and counters.
 const TRANSACTION_SHARE: u64 = 5;
 
 /// The totals of one node.
@@ -42,7 +43,7 @@ const TRANSACTION_SHARE: u64 = 5;
 pub struct ObjectLedger {
     /// The node's bound, unless an administrator has set one.
     default_limit: AtomicUsize,
-    /// The same for transactions.
+    /// The same for transactions, and for cached routes and counters.
     default_transaction_limit: AtomicUsize,
     /// No other lock is taken under this one. Unlike that of `parking_lot`, this mutex keeps the
     /// owners of a charge `UnwindSafe`.
@@ -53,6 +54,7 @@ pub struct ObjectLedger {
 struct Totals {
     objects: Pool,
     transactions: Pool,
+    optional: Pool,
     /// They share the bounds of `objects`.
     stored: StoredTotals,
 }
@@ -62,6 +64,8 @@ struct Totals {
 pub(crate) enum Kind {
     Object,
     Transaction,
+    /// Cached routes, and counters by exchange and queue.
+    Optional,
 }
 
 /// The maps have no entry of zero bytes.
@@ -77,6 +81,7 @@ impl Totals {
         match kind {
             Kind::Object => &mut self.objects,
             Kind::Transaction => &mut self.transactions,
+            Kind::Optional => &mut self.optional,
         }
     }
 }
@@ -119,6 +124,11 @@ impl ObjectLedger {
     pub fn used(&self) -> usize {
         let totals = self.totals();
         totals.objects.node + totals.transactions.node + totals.stored.measured()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn optional_bytes(&self) -> usize {
+        self.totals().optional.node
     }
 
     /// Records the memory that a queue has for session states and scheduled messages.
@@ -193,7 +203,7 @@ impl ObjectLedger {
     fn node_bound(&self, kind: Kind, topology: &Topology) -> usize {
         let default = match kind {
             Kind::Object => &self.default_limit,
-            Kind::Transaction => &self.default_transaction_limit,
+            Kind::Transaction | Kind::Optional => &self.default_transaction_limit,
         };
         let given = topology.client_bound(ClientBound::Node);
         given.map_or_else(|| default.load(Ordering::Relaxed), to_usize)
@@ -226,17 +236,21 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn read_bounds(&mut self, topology: &Topology) {
+        self.bounds = self.ledger.bounds(self.kind, topology);
+    }
+
     pub(crate) fn add(&mut self, added: usize) -> Result<(), ObjectRefusal> {
         let mut totals = self.ledger.totals();
         let Bounds { connection, vhost, node } = self.bounds;
         // Queues can exceed their share through replication, or after a bound was lowered.
         let stored_of_vhost = match self.kind {
             Kind::Object => totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
-            Kind::Transaction => 0,
+            Kind::Transaction | Kind::Optional => 0,
         };
         let stored_of_node = match self.kind {
             Kind::Object => totals.stored.of_node().min(node / STORED_SHARE),
-            Kind::Transaction => 0,
+            Kind::Transaction | Kind::Optional => 0,
         };
         let pool = totals.pool(self.kind);
         let own = pool.by_connection.get(&self.connection).unwrap_or(&0) + added;

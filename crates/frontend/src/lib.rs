@@ -31,6 +31,7 @@
 //! | `confirms` | the publishes that wait for a confirm |
 //! | `route_cache` | a channel's recent routes |
 //! | `stats` | a channel's counters by exchange and queue |
+//! | `room` | charges the memory of cached routes and counters |
 //! | `firehose` | reports messages to the firehose and to traces |
 //! | `objects` | charges the memory of what a client creates |
 //! | `access` | permission checks and topology lookups |
@@ -92,6 +93,7 @@ mod publisher;
 mod renamed;
 #[doc(hidden)]
 pub mod reuse;
+mod room;
 mod route_cache;
 #[doc(hidden)]
 pub mod shell;

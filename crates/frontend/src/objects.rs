@@ -5,6 +5,7 @@
 //! refused, because nothing but its client would free any.
 //!
 //! Transactions have totals of their own, so that a large batch locks out no channel or consumer.
+//! So have cached routes and counters, which are merely left out when they do not fit.
 //!
 //! Session states and scheduled messages outlast their connections, so they have no charge. The
 //! node measures them in their queues, and [`admit_stored`] checks what is added. The client's node
@@ -72,7 +73,7 @@ impl ObjectCharge {
         Self::of_kind(Kind::Transaction, client, broker)
     }
 
-    fn of_kind<B: Broker>(kind: Kind, client: &ClientState, broker: &B) -> Self {
+    pub(crate) fn of_kind<B: Broker>(kind: Kind, client: &ClientState, broker: &B) -> Self {
         Self(broker.environment().objects.as_ref().map(|ledger| {
             Box::new(Entry {
                 ledger: Arc::clone(ledger),
@@ -131,7 +132,7 @@ impl ObjectCharge {
             return Ok(());
         }
         match &mut self.0 {
-            Some(entry) => entry.bounds = entry.ledger.bounds(entry.kind, &broker.topology()),
+            Some(entry) => entry.read_bounds(&broker.topology()),
             None => *self = Self::empty(client, broker),
         }
         self.grow_to(bytes)

@@ -10,16 +10,21 @@ use leveret_model::exchange::ExchangeCounters;
 use leveret_model::topology::{RouteDependencies, RouteVersions};
 use smallvec::SmallVec;
 
+use crate::broker::Broker;
+use crate::client::ClientState;
 use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
+use crate::room::Room;
 
 /// The associativity of the cache. Several ways keep a publisher's few keys from evicting each
 /// other.
 const WAYS: usize = 4;
 const SETS: usize = ROUTES_CACHED / WAYS;
 
-/// The target queues of all routes beyond which a wide route replaces the others. No budget counts
-/// them, and an idle channel keeps them.
-const TARGETS_MAX: usize = 16 * 1024;
+/// The memory of all routes beyond which a further one replaces them. An idle channel keeps it.
+const ROUTES_BYTES_MAX: usize = 160 * 1024;
+
+/// The estimate for a route without its address and targets, with its part of the sets.
+const ROUTE_BYTES: usize = 256;
 
 /// The target queues of one address.
 #[derive(Debug, Default)]
@@ -29,6 +34,8 @@ struct Route {
     targets: SmallVec<[QueueId; 4]>,
     counters: Arc<ExchangeCounters>,
     dependencies: RouteDependencies,
+    /// The estimate for the largest route that has had this place and its buffers.
+    bytes: usize,
 }
 
 /// An exchange that exists and that the user may publish to.
@@ -62,6 +69,8 @@ pub(crate) struct RouteCache {
     sets: Vec<Set>,
     /// The exchange that last passed its checks.
     exchange: Option<CheckedExchange>,
+    /// Counts the `bytes` of all routes.
+    room: Room,
 }
 
 impl RouteCache {
@@ -84,7 +93,13 @@ impl RouteCache {
             versions.is_none_or(|versions| versions.has_changed(dependencies, self.version))
         };
         for set in &mut self.sets {
-            set.routes.retain(|route| !is_stale(&route.dependencies));
+            set.routes.retain(|route| {
+                let is_kept = !is_stale(&route.dependencies);
+                if !is_kept {
+                    self.room.give_back(route.bytes);
+                }
+                is_kept
+            });
         }
         self.exchange.take_if(|exchange| is_stale(&exchange.dependencies));
     }
@@ -122,7 +137,14 @@ impl RouteCache {
         }
     }
 
-    /// Caches a route, unless its address is too long.
+    /// Lets further routes count towards the client's bounds. The caller must hold no guard of the
+    /// topology.
+    #[inline]
+    pub(crate) fn prepare<B: Broker>(&mut self, client: &ClientState, broker: &B) {
+        self.room.prepare(client, broker);
+    }
+
+    /// Caches a route, unless its address is too long or it does not fit those bounds.
     pub(crate) fn insert(
         &mut self,
         address: &[u8],
@@ -133,9 +155,10 @@ impl RouteCache {
         if address.len() > ROUTE_ADDRESS_MAX {
             return;
         }
-        let is_wide = targets.len() > TARGETS_MAX / ROUTES_CACHED;
-        if is_wide && self.targets_capacity() + targets.len() > TARGETS_MAX {
+        let bytes = ROUTE_BYTES + address.len() + size_of_val(targets);
+        if self.room.bytes() + bytes > ROUTES_BYTES_MAX {
             self.sets.clear();
+            self.room.give_back(self.room.bytes());
         }
         match &*self.sets {
             [] => self.sets = vec![Set::default()],
@@ -145,24 +168,26 @@ impl RouteCache {
         let hash = hash(address);
         let at = self.set_of(hash);
         let set = &mut self.sets[at];
+        let replaced = set.routes.get(set.next).filter(|_| set.routes.len() == WAYS);
+        if !self.room.take(bytes.saturating_sub(replaced.map_or(0, |route| route.bytes))) {
+            return;
+        }
         if set.routes.len() < WAYS {
             set.next = set.routes.len();
             set.routes.push(Route::default());
         }
         if let Some(route) = set.routes.get_mut(set.next) {
             route.hash = hash;
+            route.bytes = route.bytes.max(bytes);
             route.address.clear();
             route.address.extend_from_slice(address);
             route.targets.clear();
+            route.targets.reserve_exact(targets.len());
             route.targets.extend_from_slice(targets);
             route.counters = Arc::clone(counters);
             route.dependencies = dependencies;
         }
         set.next = (set.next + 1) % WAYS;
-    }
-
-    fn targets_capacity(&self) -> usize {
-        self.sets.iter().flat_map(|set| &set.routes).map(|route| route.targets.capacity()).sum()
     }
 
     /// Replaces the single set by [`SETS`] sets with the same routes.
@@ -217,7 +242,6 @@ mod tests {
     use leveret_model::{Command, ExchangeDeclare, Table, Timestamp};
 
     use super::*;
-    use crate::contract::Broker;
     use crate::testing::FakeNode;
 
     #[test]
@@ -228,11 +252,33 @@ mod tests {
             routes.insert(address, &targets, &Arc::default(), RouteDependencies::default());
             [b"a", b"b", b"c"].map(|address| routes.find(address).is_some())
         };
-        let inserted = [(b"a", TARGETS_MAX / 2), (b"b", TARGETS_MAX / 2), (b"c", 2 * TARGETS_MAX)];
+        let n_max = ROUTES_BYTES_MAX / size_of::<QueueId>();
+        let inserted = [(b"a", n_max / 3), (b"b", n_max / 3), (b"c", 2 * n_max)];
         assert_eq!(
             inserted.map(cached_after),
             [[true, false, false], [true, true, false], [false, false, true]]
         );
+    }
+
+    #[test]
+    fn route_beyond_the_clients_bound_is_left_out_and_stale_ones_return_their_memory() {
+        let node = FakeNode::new(Timestamp(1));
+        node.objects.set_memory(1 << 20);
+        let client = ClientState::new(leveret_model::ConnectionId(1), crate::Peer::default());
+        let is_cached = |routes: &mut RouteCache, address: &[u8], n_targets| {
+            routes.prepare(&client, &node);
+            let targets = vec![QueueId(1); n_targets];
+            routes.insert(address, &targets, &Arc::default(), RouteDependencies::default());
+            routes.find(address).is_some()
+        };
+        let [mut first, mut second] = [(); 2].map(|()| RouteCache::default());
+        assert!(is_cached(&mut first, b"wide", 10_000));
+        assert!(is_cached(&mut second, b"narrow", 1));
+        assert!(!is_cached(&mut second, b"wide", 10_000));
+        assert!(second.find(b"narrow").is_some());
+        first.validate(1, || None);
+        assert_eq!(node.objects.optional_bytes(), 0);
+        assert!(is_cached(&mut second, b"wide", 10_000));
     }
 
     #[test]

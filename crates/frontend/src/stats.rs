@@ -12,7 +12,14 @@ use crate::broker::{Broker, Report};
 use crate::client::ClientState;
 use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
+use crate::room::Room;
 use crate::small_map::SmallMap;
+
+/// The estimates for the counters of an exchange, of a route from it to a queue, and of a queue's
+/// deliveries. They include the copies in the node's snapshots of the channel.
+const EXCHANGE_COUNTER_BYTES: usize = 512;
+const ROUTE_COUNTER_BYTES: usize = 112;
+const QUEUE_COUNTER_BYTES: usize = 320;
 
 /// The calls of [`ChannelStats::evict_deleted_queues`] over which the cost of one scan is spread.
 const CALLS_PER_SCAN: u16 = (QUEUES_COUNTED / 4) as u16;
@@ -37,6 +44,8 @@ pub struct ChannelStats {
     scanned_at: u64,
     /// The calls that must still pay for earlier scans.
     scan_debt: u16,
+    /// Covers all counters but those of the first exchange itself.
+    room: Room,
 }
 
 #[derive(Debug, Default)]
@@ -120,7 +129,8 @@ impl ChannelStats {
         let at = tracked.position(|stats| stats.counters.name() == exchange.name());
         // When the table is full, replace the entry after the current one.
         let at = at.unwrap_or_else(|| match self.exchanges.len() {
-            n if n < EXCHANGES_COUNTED => n,
+            0 => 0,
+            n if n < EXCHANGES_COUNTED && self.room.take(EXCHANGE_COUNTER_BYTES) => n,
             n => (usize::from(self.last) + 1) % n,
         });
         self.last = at as ExchangeIndex;
@@ -135,6 +145,7 @@ impl ChannelStats {
             // The entry is being replaced, or its exchange was deleted and declared again.
             Some(stats) => {
                 stats.flush();
+                self.room.give_back(stats.queues.len() * ROUTE_COUNTER_BYTES);
                 *stats = new();
             }
         }
@@ -163,12 +174,12 @@ impl ChannelStats {
     /// Counts `n` messages routed from the current exchange to each of `queues`.
     #[inline]
     pub(crate) fn record_routed(&mut self, queues: &[QueueId], n: u64) {
-        self.update_exchange(|last| {
-            last.routed += n * queues.len() as u64;
-            for queue in queues {
-                update(&mut last.queues, *queue, |count| count.n += n);
-            }
-        });
+        let Some(last) = self.exchanges.get_mut(usize::from(self.last)) else { return };
+        last.routed += n * queues.len() as u64;
+        for queue in queues {
+            let has_room = || self.room.take(ROUTE_COUNTER_BYTES);
+            update(&mut last.queues, *queue, has_room, |count| count.n += n);
+        }
     }
 
     /// Counts an unroutable message of the current exchange.
@@ -190,7 +201,17 @@ impl ChannelStats {
     /// Updates the delivery and acknowledgement counters of a queue.
     #[inline]
     pub fn record_queue(&mut self, queue: QueueId, count: impl FnOnce(&mut MessageStats)) {
-        update(&mut self.queues, queue, |stats| count(stats));
+        let has_room = || self.room.take(QUEUE_COUNTER_BYTES);
+        update(&mut self.queues, queue, has_room, |stats| count(stats));
+    }
+
+    /// Prepares for the counters of further queues, which then count towards the client's bounds.
+    /// The caller must hold no guard of the topology.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prepare<B: Broker>(&mut self, client: &ClientState, broker: &B) {
+        self.evict_deleted_queues(broker);
+        self.room.prepare(client, broker);
     }
 
     /// Drops the counters of deleted queues if a table is full. The tables are scanned only after a
@@ -202,7 +223,9 @@ impl ChannelStats {
             return;
         }
         let mut published = self.exchanges.iter().map(|exchange| exchange.queues.len());
-        if self.queues.len() < QUEUES_COUNTED && published.all(|n| n < QUEUES_COUNTED) {
+        let has_places =
+            self.queues.len() < QUEUES_COUNTED && published.all(|n| n < QUEUES_COUNTED);
+        if has_places && !self.room.is_refused() {
             return;
         }
         self.scanned_at = version;
@@ -210,14 +233,24 @@ impl ChannelStats {
         self.flush();
         let topology = broker.topology();
         let exists = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
+        let before = self.queue_bytes();
         self.queues.retain(exists);
         for exchange in &mut self.exchanges {
             exchange.queues.retain(exists);
         }
+        self.room.give_back(before - self.queue_bytes());
     }
 
-    /// Adds the counts since the last flush to the exchanges' shared counters.
+    /// Returns the estimate for the counters of all queues and routes.
+    fn queue_bytes(&self) -> usize {
+        let n_routes: usize = self.exchanges.iter().map(|exchange| exchange.queues.len()).sum();
+        self.queues.len() * QUEUE_COUNTER_BYTES + n_routes * ROUTE_COUNTER_BYTES
+    }
+
+    /// Adds the counts since the last flush to the exchanges' shared counters, and lets counters
+    /// that did not fit try again.
     pub fn flush(&mut self) {
+        self.room.end_refusal();
         self.exchanges.iter_mut().for_each(ExchangeStats::flush);
     }
 
@@ -285,16 +318,17 @@ pub(crate) fn collect_exactly<T>(n: usize, items: impl Iterator<Item = T>) -> Ve
     all
 }
 
-/// Updates the counters of a queue, unless the queue is new and the table is full.
+/// Updates the counters of a queue, unless the queue is new and the table is full or has no room.
 #[inline]
 fn update<T: Default>(
     queues: &mut SmallMap<QueueId, T>,
     queue: QueueId,
+    has_room: impl FnOnce() -> bool,
     count: impl FnOnce(&mut T),
 ) {
     if let Some(known) = queues.get_mut(&queue) {
         count(known);
-    } else if queues.len() < QUEUES_COUNTED {
+    } else if queues.len() < QUEUES_COUNTED && has_room() {
         count(queues.insert(queue, T::default()));
     }
 }
@@ -351,6 +385,34 @@ mod tests {
             scans(&node)
         });
         assert_eq!(n_scans.count(), usize::from(10 + SCAN_BURST - 1));
+    }
+
+    #[test]
+    fn counters_beyond_the_bound_are_left_out_until_others_are_gone() {
+        let node = crate::testing::FakeNode::new(leveret_model::Timestamp(1));
+        node.objects.set_memory(1 << 20);
+        let client = ClientState::new(leveret_model::ConnectionId(1), crate::Peer::default());
+        let queues = Vec::from_iter((0..QUEUES_COUNTED as u64).map(QueueId));
+        let fill = |flows: &mut ChannelStats, exchange: &Arc<ExchangeCounters>| {
+            flows.prepare(&client, &node);
+            flows.record_published(exchange, 1);
+            flows.record_routed(&queues, 1);
+            flows.info().routed.len()
+        };
+        let [a, b] = [exchange("a"), exchange("b")];
+        let [mut first, mut second] = [(); 2].map(|()| ChannelStats::default());
+        let n_tracked = fill(&mut first, &a);
+        assert!((100..QUEUES_COUNTED).contains(&n_tracked), "{n_tracked}");
+        assert!((1..20).contains(&fill(&mut second, &a)), "a few are free");
+        second.record_queue(QueueId(1), |stats| stats.ack += 1);
+        assert!(second.info().queues.is_empty());
+
+        first.record_published(&b, 1);
+        assert_eq!((first.info().exchanges.len(), node.objects.optional_bytes()), (1, 0));
+        assert_eq!((a.published(), a.routed()), (1, QUEUES_COUNTED as u64));
+        second.flush();
+        second.record_queue(QueueId(1), |stats| stats.ack += 1);
+        assert_eq!(second.info().queues.len(), 1);
     }
 
     #[test]

@@ -191,7 +191,7 @@ impl Subscriber {
         }
         let pacing = Pacing::Prefetch(&self.prefetch);
         let (consumer, spec) = subscription.validate(self.key, self.by_tag.len(), pacing, cx)?;
-        cx.stats.evict_deleted_queues(cx.broker);
+        cx.stats.prepare(cx.client, cx.broker);
         if consumer.has_receipts {
             self.outstanding.enable_receipts(cx.broker);
         }
@@ -266,7 +266,7 @@ impl Subscriber {
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<Call, ErrorReply> {
         let queue = Access::new(cx.client, &cx.broker.topology()).queue_for_get(queue)?;
-        cx.stats.evict_deleted_queues(cx.broker);
+        cx.stats.prepare(cx.client, cx.broker);
         let is_timed = cx.consumers.role() != Role::Operator;
         if is_timed && queue.requires_session() {
             return Err(leveret_model::session::receiver_required(&queue.resource()).into());

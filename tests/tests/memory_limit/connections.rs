@@ -3,10 +3,13 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use leveret_tests::{Client, TIMEOUT, eventually, free_address};
+use bytes::BytesMut;
+use leveret_tests::codec::amqp::{AMQPClass, basic};
+use leveret_tests::codec::put_method;
+use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address};
 
 use super::nodes::Nodes;
-use super::{MIB, SMALL_LIMIT};
+use super::{MIB, SMALL_LIMIT, bind_widely};
 
 const STOMP_CONNECT: &[u8] = b"CONNECT\naccept-version:1.2\nhost:/\n\n\0";
 
@@ -70,6 +73,50 @@ fn new_clients_wait_while_connections_fill_the_memory() {
     let mut waiting = open(nodes.first().stomp, STOMP_CONNECT);
     drop(sockets);
     read_stomp(&mut waiting, "CONNECTED");
+}
+
+#[test]
+fn channels_that_poll_many_queues_raise_no_alarm() {
+    const N_QUEUES: usize = 1000;
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT / 2) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    for channel in 2..400 {
+        client.open(channel);
+        let mut gets = BytesMut::new();
+        for n in 0..N_QUEUES {
+            let get = basic::Get { queue: format!("q{n}").into(), no_ack: true };
+            put_method(&mut gets, channel, &AMQPClass::Basic(basic::AMQPMethod::Get(get)));
+        }
+        client.send_bytes(&gets);
+        for _ in 0..N_QUEUES {
+            let answer = client.next_async_method(channel);
+            assert!(matches!(answer, AMQPClass::Basic(basic::AMQPMethod::GetEmpty(_))));
+        }
+    }
+    nodes.check_peaks();
+    nodes.check_no_alarm();
+}
+
+#[test]
+fn channels_that_use_many_routing_keys_raise_no_alarm() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT / 2) else { return };
+    let publish = |_| {
+        let mut client = Client::connect(nodes.brokers()[0]);
+        for channel in 2..2000 {
+            client.open(channel);
+            for key in 0..50 {
+                let message = Outgoing::new("amq.direct", &format!("{key:0>110}"), Vec::new());
+                client.publish_later(channel, &message);
+            }
+            client.flush_publishes();
+        }
+        client.open(2000);
+        client
+    };
+    let _idle = Vec::from_iter((0..4).map(publish));
+    nodes.check_peaks();
+    nodes.check_no_alarm();
 }
 
 #[test]

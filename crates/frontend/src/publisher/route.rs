@@ -127,16 +127,15 @@ impl Publisher {
             let channel = self.key.number;
             context.client.tap_published(channel, &record, &targets, watchers, context.broker);
         }
+        context.stats.prepare(context.client, context.broker);
         // A watched route is not cached, so that every message takes this path.
         let is_new = !traced && !is_tailed && self.routes.find(key).is_none();
-        if is_new {
-            context.stats.evict_deleted_queues(context.broker);
-        }
         if is_new
             && !checked.has_extra_keys
             && routed.depends_only_on_keys()
             && let Some(exchange) = context.stats.exchange_counters()
         {
+            self.routes.prepare(context.client, context.broker);
             self.routes.insert(key, &targets, exchange, dependencies);
         }
         if routed.is_refused() {

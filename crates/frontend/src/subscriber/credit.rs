@@ -107,7 +107,7 @@ impl CreditSubscriber {
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(Self, Call), ErrorReply> {
         let (consumer, spec) = subscription.validate(key, 0, Pacing::Credit, cx)?;
-        cx.stats.evict_deleted_queues(cx.broker);
+        cx.stats.prepare(cx.client, cx.broker);
         let id = consumer.id;
         let queue = consumer.queue;
         let kind = cx.broker.topology().queue_by_id(queue).map_or(QueueKind::Classic, |it| it.kind);

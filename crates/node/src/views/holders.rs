@@ -6,7 +6,6 @@ use leveret_engine::view::Properties;
 use leveret_engine::view::holders::{HolderId, HolderView, MessageOutline, Survey, Troubles};
 use leveret_engine::{Queue, QueueId, Seq, Timestamp};
 use leveret_frontend::ChannelInfo;
-use leveret_frontend::limits::QUEUES_COUNTED;
 
 use crate::state::{Errand, NodeState};
 
@@ -79,11 +78,47 @@ impl UnackedDeliveries<'_> {
 
 /// Returns whether a channel may have holders that the survey asks for.
 fn is_concerned(channel: &ChannelInfo, survey: Survey) -> bool {
-    let Some(queue) = survey.queue else {
-        return channel.unacked > 0 || channel.counters.redeliver > 0;
-    };
+    let has_holders = channel.unacked > 0 || channel.counters.redeliver > 0;
+    let Some(queue) = survey.queue else { return has_holders };
     let used = &channel.flows.queues;
+    // A channel has no counters for the queues beyond its limits.
+    let n_attributed: u64 = used.iter().map(|(_, stats)| stats.deliver + stats.get).sum();
     channel.consumers.iter().any(|consumer| consumer.queue == queue)
-        || used.len() >= QUEUES_COUNTED
+        || (has_holders && n_attributed < channel.counters.deliver + channel.counters.get)
         || used.iter().any(|(id, _)| *id == queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_engine::ChannelKey;
+    use leveret_engine::view::MessageStats;
+    use leveret_frontend::{FlowsInfo, MessageCounters};
+
+    use super::*;
+
+    #[test]
+    fn channel_is_asked_about_any_queue_while_deliveries_lack_counters() {
+        let queues = vec![(QueueId(1), MessageStats { get: 2, ..MessageStats::default() })];
+        let mut channel = ChannelInfo {
+            key: ChannelKey::default(),
+            consumers: Vec::new(),
+            unacked: 2,
+            unconfirmed: 0,
+            uncommitted: 0,
+            uncommitted_acks: 0,
+            prefetch: 0,
+            global_prefetch: 0,
+            confirm: false,
+            transactional: false,
+            waiting: false,
+            counters: MessageCounters { get: 2, ..MessageCounters::default() },
+            flows: FlowsInfo { queues, ..FlowsInfo::default() },
+        };
+        let surveys = [1, 2].map(|id| Survey { queue: Some(QueueId(id)), n_deliveries: 0 });
+        assert_eq!(surveys.map(|survey| is_concerned(&channel, survey)), [true, false]);
+        channel.counters.get += 1;
+        assert_eq!(surveys.map(|survey| is_concerned(&channel, survey)), [true, true]);
+        channel.unacked = 0;
+        assert_eq!(surveys.map(|survey| is_concerned(&channel, survey)), [true, false]);
+    }
 }

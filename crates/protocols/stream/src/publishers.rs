@@ -78,6 +78,7 @@ impl Publishers {
             return Err(Refusal::precondition("the connection already uses this reference"));
         }
         let inner = StreamPublisher::declare(key, stream, reference, cx.now, cx.client, cx.broker)?;
+        cx.stats.prepare(cx.client, cx.broker);
         if inner.is_declared() {
             cx.respond(request, Code::Ok);
         }
