@@ -168,11 +168,12 @@ impl RouteCache {
         let hash = hash(address);
         let at = self.set_of(hash);
         let set = &mut self.sets[at];
-        let replaced = set.routes.get(set.next).filter(|_| set.routes.len() == WAYS);
-        if !self.room.take(bytes.saturating_sub(replaced.map_or(0, |route| route.bytes))) {
+        let has_free_way = set.routes.len() < WAYS;
+        let replaced_bytes = if has_free_way { 0 } else { set.routes[set.next].bytes };
+        if !self.room.take(bytes.saturating_sub(replaced_bytes)) {
             return;
         }
-        if set.routes.len() < WAYS {
+        if has_free_way {
             set.next = set.routes.len();
             set.routes.push(Route::default());
         }

@@ -376,7 +376,8 @@ impl Producer {
     pub(super) fn release_if_idle(&mut self) {
         if self.sent.is_empty() {
             debug_assert!(self.open.is_empty(), "an open publish has its block");
-            (self.sent, self.open) = Default::default();
+            self.sent = VecDeque::new();
+            self.open = RangeSet::new();
         }
     }
 

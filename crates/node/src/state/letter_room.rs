@@ -159,7 +159,8 @@ mod tests {
     #[test]
     fn letters_wait_for_large_messages_but_not_for_small_ones_that_fill_the_budget() {
         let broker = Standalone::new();
-        let (target, memory) = (broker.queue("q", &[]), broker.node.memory());
+        let target = broker.queue("q", &[]);
+        let memory = broker.node.memory();
         memory.set_limits(MemoryLimits { total: 1000, overdraft: 1000, huge: 100 });
         let waits_beside = |purpose| {
             let _others = memory.charge(purpose, 2000);

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn burst_of_events_leaves_no_memory_behind() {
-        let (mailbox, mut mail) = (Mailbox::default(), Mail::default());
+        let mailbox = Mailbox::default();
+        let mut mail = Mail::default();
         (0..1000).for_each(|_| mailbox.post(Event::Delivered));
         mailbox.drain(&mut mail, Waker::noop());
         assert_eq!((mail.events.len(), mailbox.inner.lock().events.capacity()), (1000, 0));

@@ -615,7 +615,8 @@ mod tests {
 
     #[test]
     fn frames_of_any_size_count_until_they_are_taken_or_their_peer_is_lost() {
-        let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
+        let queues = SendQueues::default();
+        let memory = Arc::<MemoryBudget>::default();
         queues.set_memory(&memory);
         queues.set_feature_level(FeatureLevel::V4);
         queues.open(PEER);

@@ -81,11 +81,16 @@ fn is_concerned(channel: &ChannelInfo, survey: Survey) -> bool {
     let has_holders = channel.unacked > 0 || channel.counters.redeliver > 0;
     let Some(queue) = survey.queue else { return has_holders };
     let used = &channel.flows.queues;
-    // A channel has no counters for the queues beyond its limits.
-    let n_attributed: u64 = used.iter().map(|(_, stats)| stats.deliver + stats.get).sum();
     channel.consumers.iter().any(|consumer| consumer.queue == queue)
-        || (has_holders && n_attributed < channel.counters.deliver + channel.counters.get)
         || used.iter().any(|(id, _)| *id == queue)
+        || (has_holders && has_unattributed_deliveries(channel))
+}
+
+/// Returns whether a channel has had deliveries from queues for which it has no counters.
+fn has_unattributed_deliveries(channel: &ChannelInfo) -> bool {
+    let used = &channel.flows.queues;
+    let n_attributed: u64 = used.iter().map(|(_, stats)| stats.deliver + stats.get).sum();
+    n_attributed < channel.counters.deliver + channel.counters.get
 }
 
 #[cfg(test)]

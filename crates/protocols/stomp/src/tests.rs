@@ -338,7 +338,8 @@ fn commit_converts_no_more_headers_per_turn_than_a_read_brings() {
     world.ask(&["BEGIN transaction:t"]);
     let send = format!("SEND transaction:t destination:q note:{}", "x".repeat(32_000));
     world.ask(&[send.as_str(); N_FRAMES as usize]);
-    let (commit, now) = (frame("COMMIT transaction:t receipt:c", ""), world.node.now);
+    let commit = frame("COMMIT transaction:t receipt:c", "");
+    let now = world.node.now;
     world.connection.receive(commit.as_bytes(), now, &mut world.node, &mut Output::new());
     let n_converted = world.connection.counters().routed;
     assert!((1..=9).contains(&n_converted), "{n_converted}");

@@ -32,8 +32,8 @@ impl ReturnRuns {
 
     /// Returns the end and the counts of the run that contains a position.
     fn run_at(&self, at: u64) -> Option<(u64, ReturnCounts)> {
-        let (_, run) = self.runs.range(..=at).next_back()?;
-        Some(*run).filter(|(end, _)| *end > at)
+        let (_, &(end, counts)) = self.runs.range(..=at).next_back()?;
+        if end > at { Some((end, counts)) } else { None }
     }
 
     /// Returns all runs, lowest first.

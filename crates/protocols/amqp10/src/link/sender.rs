@@ -253,7 +253,8 @@ impl Sender {
                 self.held_bytes -= message.len;
             }
             let Some(next) = self.held.pop_front() else {
-                return reuse::release_if_empty(&mut self.held);
+                reuse::release_if_empty(&mut self.held);
+                return;
             };
             if next.tag.is_some_and(&is_taken_back) {
                 self.held_bytes -= next.len;
