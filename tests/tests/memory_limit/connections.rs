@@ -100,7 +100,7 @@ fn channels_that_poll_many_queues_raise_no_alarm() {
 
 #[test]
 fn channels_that_use_many_routing_keys_raise_no_alarm() {
-    let Some(nodes) = Nodes::start(1, SMALL_LIMIT / 2) else { return };
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     let publish = |_| {
         let mut client = Client::connect(nodes.brokers()[0]);
         for channel in 2..2000 {
@@ -114,7 +114,7 @@ fn channels_that_use_many_routing_keys_raise_no_alarm() {
         client.open(2000);
         client
     };
-    let _idle = Vec::from_iter((0..4).map(publish));
+    let _idle = Vec::from_iter((0..8).map(publish));
     nodes.check_peaks();
     nodes.check_no_alarm();
 }
