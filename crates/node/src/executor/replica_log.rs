@@ -155,6 +155,9 @@ impl ReplicaLog {
         let committed =
             events.iter().any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
         for event in events {
+            if matches!(event, ReplicaEvent::Leads { .. }) && !queue.is_leader() {
+                self.state.letters().forget_earlier_terms(cell.id);
+            }
             driver.apply_event(queue, event, now, fx);
         }
         if driver.has_unreadable_entry() {

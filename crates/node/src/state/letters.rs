@@ -147,6 +147,15 @@ impl LetterTracker {
         deleted.insert(queue, source);
     }
 
+    /// Stops waiting for the letters that a queue sent before it stepped down. Every later leader
+    /// sends them again or has undone their death, so a refusal of one is no drop.
+    pub(crate) fn forget_earlier_terms(&self, queue: QueueId) {
+        let mut inner = self.inner.lock();
+        if inner.n_waiting.remove(&queue).is_some() {
+            inner.waiting.retain(|_, waiting| waiting.letter.queue != queue);
+        }
+    }
+
     /// Returns how many copies of a queue's letters wait for an answer.
     pub(crate) fn n_unanswered(&self, queue: QueueId) -> usize {
         self.inner.lock().n_waiting.get(&queue).copied().unwrap_or(0)

@@ -6,7 +6,9 @@ use leveret_engine::auth::User;
 use leveret_engine::drops::DropCause;
 use leveret_engine::record::send_id::SendId;
 use leveret_engine::view::{JobScope, Redrive, WorkbenchError};
-use leveret_engine::{Body, Command, ConfirmOutcome, NewRecord, QueueId, Settlement, Value};
+use leveret_engine::{
+    Body, Command, ConfirmOutcome, NewRecord, ParameterValue, QueueId, Settlement, Value,
+};
 use leveret_frontend::contract::Broker as _;
 use rand::RngExt;
 
@@ -63,15 +65,20 @@ fn dead_letters_arrive_once_when_their_source_crashes() {
 fn overflowing(world: &mut World) -> (QueueId, QueueId) {
     let target = world.declare(1, "dead");
     world.set_policy("main", &[("ha-mode", text("all"))]);
+    let source = declare_without_room(world);
+    wait_in_sync(world, source);
+    world.run_for(1_000);
+    (source, target)
+}
+
+/// Declares the queue `main` on machine 0, which dead-letters every message into the queue `dead`.
+fn declare_without_room(world: &mut World) -> QueueId {
     let arguments = [
         ("x-dead-letter-exchange", Value::LongString("".into())),
         ("x-dead-letter-routing-key", Value::LongString("dead".into())),
         ("x-max-length", Value::Long(0)),
     ];
-    let source = world.declare_as(0, "main", table(&arguments));
-    wait_in_sync(world, source);
-    world.run_for(1_000);
-    (source, target)
+    world.declare_as(0, "main", table(&arguments))
 }
 
 #[test]
@@ -102,6 +109,41 @@ fn queue_that_is_deleted_after_a_leader_change_repeats_no_dead_letter() {
     world.commit_topology(2, delete);
     world.run_for(10_000);
     assert_eq!(drain(&mut world, target), Vec::from_iter(0..5));
+}
+
+#[test]
+fn deleted_queue_reports_no_late_letter_of_its_earlier_term_as_dropped() {
+    let mut world = World::new(3, 136);
+    let replicas = [("ha-mode", text("exactly")), ("ha-params", ParameterValue::Integer(2))];
+    world.set_policy("main", &replicas);
+    let source = declare_without_room(&mut world);
+    world.run_until("the mirror", |world| world.in_sync(source).len() == 2);
+    let mirror = world.in_sync(source).into_iter().find(|machine| *machine != 0).unwrap();
+    let third = 3 - mirror;
+    let target = world.declare(third, "dead");
+    world.run_for(1_000);
+
+    // The first leader's letters arrive only after the target has forgotten their repeats.
+    world.stall(0, third, 1_500);
+    publish(&mut world, source, 0..3);
+    world.move_leader(source, mirror);
+    world.run_until("the repeats", |world| n_messages(world, third, target) == 3);
+    for number in 3..5 {
+        publish(&mut world, source, number..number + 1);
+        world.run_until("the letter's answer", |world| n_messages(world, mirror, source) == 0);
+        world.run_for(100);
+    }
+    world.move_leader(source, 0);
+    world.run_until("the first leader", |world| world.leader(source) == Some(0));
+    publish(&mut world, source, 5..6);
+    let cell = world.node(0).unwrap().state().queues().get(source).unwrap();
+    world.run_until("a letter of the new term", |_| cell.queue.lock().counts().ready == 0);
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    world.commit_topology(0, delete);
+    world.run_for(10_000);
+    assert_eq!(drain(&mut world, target), Vec::from_iter(0..6));
+    let totals = world.node(0).unwrap().stats().drops().totals();
+    assert_eq!(totals.iter().map(|total| total.n_messages).sum::<u64>(), 0, "{totals:?}");
 }
 
 #[test]
