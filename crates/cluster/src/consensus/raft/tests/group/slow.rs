@@ -21,6 +21,15 @@ fn applied(group: &Group, node: u64) -> u64 {
     group.raft(node).metrics().borrow().last_applied.map_or(0, |log| log.index)
 }
 
+/// Waits until a follower receives a request from its leader.
+async fn next_request(raft: &Raft<Config>) {
+    let heard_at = async || raft.with_raft_state(|it| it.vote_last_modified()).await.unwrap();
+    let before = heard_at().await;
+    while heard_at().await == before {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
 #[test]
 fn lagging_node_gets_each_entry_once_over_a_slow_connection_and_registers_only_then() {
     // 8 Mbit/s nearby, and 400 kbit/s with a delay above the heartbeat interval.
@@ -40,18 +49,18 @@ fn lagging_node_gets_each_entry_once_over_a_slow_connection_and_registers_only_t
             let path = SlowPath { latency_ms, bytes_per_ms, carried: 0 };
             group.router.slow.lock().insert(lagging, path);
             group.start(lagging).await;
-            // An election at the start would be unrelated to the transfer.
-            group.raft(lagging).runtime_config().elect(false);
-            sleep(Duration::from_millis(1000)).await;
-            group.raft(lagging).runtime_config().elect(true);
-
             let (raft, shared) = (group.raft(lagging), &group.shared[&lagging]);
+            // An election before the leader's first request would be unrelated to the transfer.
+            raft.runtime_config().elect(false);
+            timeout(RECOVERY_TIMEOUT, next_request(&raft)).await.unwrap();
+            raft.runtime_config().elect(true);
+
             shared.leader_commit.store(applied(&group, leader), Ordering::Relaxed);
             timeout(RECOVERY_TIMEOUT, catch_up(&raft, shared)).await.unwrap().unwrap();
             assert_eq!(applied(&group, lagging), applied(&group, leader));
+            assert_eq!(raft.metrics().borrow().current_term, term, "there was an election");
             let carried = group.router.slow.lock()[&lagging].carried;
             assert!(carried <= log_bytes, "{carried} bytes were sent for a log of {log_bytes}");
-            assert_eq!(raft.metrics().borrow().current_term, term, "there was an election");
         });
     }
 }
