@@ -46,22 +46,30 @@ enum Part {
     Rest(usize),
 }
 
-#[derive(Default)]
 struct Unread {
+    /// These have their own charges in the budget.
     large_bytes: usize,
-    small_bytes: usize,
+    rest: Charge,
     /// The last request to each leader that holds deliveries. The limits may have changed since.
     holding: BTreeMap<NodeId, DeliveryHold>,
 }
 
 impl Unread {
+    fn new(memory: &Arc<MemoryBudget>) -> Self {
+        Self {
+            large_bytes: 0,
+            rest: memory.charge(MemoryUse::Deliveries, 0),
+            holding: BTreeMap::new(),
+        }
+    }
+
     fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
         let small_max = limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX);
         let largest = limits.largest_without_turn();
         let large_max = largest.saturating_mul(UNREAD_LARGEST_MAX).max(limits.total + largest);
-        if self.large_bytes + self.small_bytes <= limits.total / UNREAD_SHARE {
+        if self.large_bytes + self.rest.bytes() <= limits.total / UNREAD_SHARE {
             DeliveryHold::Off
-        } else if self.small_bytes > small_max {
+        } else if self.rest.bytes() > small_max {
             DeliveryHold::AllSizes
         } else if self.large_bytes <= large_max {
             DeliveryHold::Behind
@@ -75,7 +83,7 @@ impl Unread {
     fn add(&mut self, leader: NodeId, part: Part, limits: MemoryLimits) -> DeliveryHold {
         match part {
             Part::LargeBody(bytes) => self.large_bytes += bytes,
-            Part::Rest(bytes) => self.small_bytes += bytes,
+            Part::Rest(bytes) => self.rest.resize(self.rest.bytes() + bytes),
         }
         let hold = self.hold(limits);
         if hold != DeliveryHold::Off {
@@ -88,7 +96,7 @@ impl Unread {
     fn remove(&mut self, part: Part, limits: MemoryLimits) -> BTreeSet<NodeId> {
         match part {
             Part::LargeBody(bytes) => self.large_bytes -= bytes,
-            Part::Rest(bytes) => self.small_bytes -= bytes,
+            Part::Rest(bytes) => self.rest.resize(self.rest.bytes() - bytes),
         }
         let hold = self.hold(limits);
         let mut eased = BTreeSet::new();
@@ -110,7 +118,7 @@ impl DeliveryGate {
         Arc::new(Self {
             peers: Arc::clone(peers),
             memory: Arc::clone(memory),
-            unread: Mutex::default(),
+            unread: Mutex::new(Unread::new(memory)),
         })
     }
 
@@ -134,19 +142,16 @@ impl DeliveryGate {
     /// Counts the bytes of a delivery that [`Self::unpack`] does not.
     pub(crate) fn charge_rest(self: &Arc<Self>, leader: NodeId, block: &Block) -> UnreadCharge {
         let bytes = size_of::<Delivery>() + size_of::<Block>() + untracked_bytes(block);
-        UnreadCharge {
-            _count: self.count(leader, Part::Rest(bytes)),
-            _charge: self.memory.charge(MemoryUse::Deliveries, bytes),
-        }
+        self.count(leader, Part::Rest(bytes))
     }
 
-    fn count(self: &Arc<Self>, leader: NodeId, part: Part) -> Counted {
+    fn count(self: &Arc<Self>, leader: NodeId, part: Part) -> UnreadCharge {
         let mut unread = self.unread.lock();
         let hold = unread.add(leader, part, self.memory.limits());
         if hold != DeliveryHold::Off {
             self.request_hold(leader, hold);
         }
-        Counted { part, gate: Arc::clone(self) }
+        UnreadCharge { part, gate: Arc::clone(self) }
     }
 
     /// Asks a leader for as much of a hold as the feature level has.
@@ -160,19 +165,13 @@ impl DeliveryGate {
     }
 }
 
-/// Counts a delivery, besides its large bodies, until it is dropped.
+/// Counts a part of a delivery until it is dropped.
 pub(crate) struct UnreadCharge {
-    _count: Counted,
-    _charge: Charge,
-}
-
-/// Counts a part of a delivery at the gate until it is dropped.
-struct Counted {
     part: Part,
     gate: Arc<DeliveryGate>,
 }
 
-impl Drop for Counted {
+impl Drop for UnreadCharge {
     fn drop(&mut self) {
         let limits = self.gate.memory.limits();
         let mut unread = self.gate.unread.lock();
@@ -190,7 +189,7 @@ mod tests {
     fn leaders_hold_more_above_each_bound_and_all_resume_below_it() {
         let limits = MemoryLimits::new(100 * UNREAD_SHARE, 100);
         let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
-        let mut unread = Unread::default();
+        let mut unread = Unread::new(&Arc::default());
         assert_eq!(unread.add(NodeId(1), Part::LargeBody(100), limits), DeliveryHold::Off);
         assert_eq!(unread.add(NodeId(2), Part::LargeBody(300), limits), DeliveryHold::Behind);
         assert_eq!(unread.add(NodeId(3), Part::LargeBody(2), limits), DeliveryHold::All);
@@ -204,7 +203,7 @@ mod tests {
 
     #[test]
     fn hold_from_before_the_limits_were_raised_is_eased() {
-        let mut unread = Unread::default();
+        let mut unread = Unread::new(&Arc::default());
         let hold = unread.add(NodeId(1), Part::Rest(1_000), MemoryLimits::new(300, 100));
         assert_eq!(hold, DeliveryHold::AllSizes);
         let raised = MemoryLimits::new(900, 100);
@@ -215,7 +214,7 @@ mod tests {
     #[test]
     fn only_small_messages_stop_the_small_ones_of_consumers_that_keep_up() {
         let limits = MemoryLimits::new(300, 100);
-        let mut unread = Unread::default();
+        let mut unread = Unread::new(&Arc::default());
         let mut add = |part| unread.add(NodeId(1), part, limits);
         assert_eq!(add(Part::Rest(300 * UNREAD_SMALL_TIMES_MAX)), DeliveryHold::Behind);
         assert_eq!(add(Part::LargeBody(10_000)), DeliveryHold::All);
