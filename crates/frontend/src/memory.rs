@@ -42,8 +42,10 @@ const UNDER_WAY_BYTES: usize = 512 * 1024;
 /// The purpose of charged memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryUse {
-    /// Messages that are being received from clients.
+    /// Large messages that are being received from clients.
     Uploads,
+    /// What has arrived of all other incomplete messages.
+    SmallUploads,
     /// Large bodies wherever they are, and the frames that wait for a peer connection.
     Messages,
     /// Chunks that are being read from disk, or that a large body keeps in memory.
@@ -142,7 +144,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 9],
+    by_use: [AtomicUsize; 10],
     /// See [`Self::set_pinned_log_bytes`].
     pinned_log_bytes: AtomicUsize,
     limit: AtomicUsize,
@@ -206,11 +208,13 @@ impl MemoryBudget {
         self.by_use[purpose as usize].load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of small messages in queues and on their way to clients. They take room,
-    /// but have bounds of their own and ask for none, so nothing may wait for them for good.
+    /// Returns the bytes of small messages in queues, and on their way from or to clients. They
+    /// take room, but have bounds of their own and ask for none, so nothing may wait for them for
+    /// good.
     #[must_use]
     pub fn bulk(&self) -> usize {
-        let uses = [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
+        let uses =
+            [MemoryUse::SmallUploads, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
         uses.map(|purpose| self.used_for(purpose)).iter().sum()
     }
 

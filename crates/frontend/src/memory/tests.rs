@@ -69,7 +69,9 @@ fn reservations_wait_in_order_until_messages_leave_memory() {
 
 #[test]
 fn small_messages_that_fill_the_budget_let_one_upload_pass_at_a_time() {
-    for purpose in [MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output] {
+    for purpose in
+        [MemoryUse::SmallUploads, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output]
+    {
         let budget = budget();
         let _small = budget.charge(purpose, 2000 * KIB);
         let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));

@@ -1,5 +1,5 @@
 //! A connection's part of the node's memory budget: its incomplete messages, its held input and its
-//! unread output. Hot path; a connection with little of those holds nothing.
+//! unread output. Hot path; a connection without those holds nothing.
 
 mod held;
 mod progress;
@@ -35,8 +35,8 @@ pub(super) const OUTPUT_HIGH: usize = 256 * 1024;
 /// The same while the output of all connections takes more than a quarter of the budget.
 const SHORT_OUTPUT_HIGH: usize = 8 * 1024;
 
-/// The size up to which a connection's output buffer is not counted.
-const UNCOUNTED_OUTPUT_BYTES: usize = 4 * 1024;
+/// The size up to which an empty output buffer is a fixed part of its connection, and is kept.
+const FIXED_BUFFER_BYTES: usize = 4 * 1024;
 
 /// How long a larger output buffer is kept for reuse, in milliseconds.
 const BUFFER_KEPT_MS: u64 = 1000;
@@ -94,16 +94,18 @@ impl<'a> Budgets<'a> {
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     upload: Option<Box<Upload>>,
+    /// The incomplete input while there is no `upload`, which would count it.
+    small_upload: Option<Charge>,
     slot: Option<Box<Slot>>,
     /// The input that the protocol has left to its caller, in bytes.
     unparsed: usize,
     held: Option<Box<HeldInput>>,
-    output: Option<Box<LargeOutput>>,
+    output: Option<Box<CountedOutput>>,
     /// The place in line of a huge body that a commit is about to publish.
     commit: Option<Box<Reservation>>,
 }
 
-struct LargeOutput {
+struct CountedOutput {
     charge: Charge,
     /// The bytes of unread returns and direct replies at the last look.
     unread: usize,
@@ -129,13 +131,16 @@ impl ConnectionMemory {
         now: Timestamp,
     ) {
         self.unparsed = unparsed;
+        let received = input.buffered + unparsed;
         if Upload::is_needed(input, unparsed) {
+            self.small_upload = None;
             let new = || Box::new(Upload::new(budgets.memory, connection));
             self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
+            let new = || budgets.memory.charge(MemoryUse::SmallUploads, 0);
+            self.small_upload.get_or_insert_with(new).resize(received);
         }
-        let received = input.buffered + unparsed;
         if Slot::is_needed(received) {
             let new = || Box::new(Slot::new(budgets.slots));
             self.slot.get_or_insert_with(new).note_size(received, now);
@@ -169,7 +174,7 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns the last `unparsed` of [`Self::note_input`], if the incomplete input is counted.
+    /// Returns the last `unparsed` of [`Self::note_input`], if the input needs a reservation.
     #[inline]
     pub(super) fn unparsed(&self) -> Option<usize> {
         (self.upload.is_some() || self.slot.is_some()).then_some(self.unparsed)
@@ -256,7 +261,7 @@ impl ConnectionMemory {
         }
     }
 
-    /// Counts the output, and frees the memory that it has kept long enough.
+    /// Like [`Self::count_output`], but skips a fixed buffer, which the next write is to empty.
     #[inline]
     pub(super) fn note_output(
         &mut self,
@@ -264,36 +269,37 @@ impl ConnectionMemory {
         out: &mut Output,
         now: Timestamp,
     ) -> Result<(), MemoryError> {
-        if self.output.is_none() && out.memory() <= UNCOUNTED_OUTPUT_BYTES {
+        if self.output.is_none() && out.memory() <= FIXED_BUFFER_BYTES {
             return Ok(());
         }
-        self.note_large_output(budget, out, now)
+        self.count_output(budget, out, now)
     }
 
-    fn note_large_output(
+    /// Counts the output, and frees the memory that it has kept long enough.
+    pub(super) fn count_output(
         &mut self,
         budget: &Arc<MemoryBudget>,
         out: &mut Output,
         now: Timestamp,
     ) -> Result<(), MemoryError> {
         let free_at = now.plus(BUFFER_KEPT_MS);
-        let large = self.output.get_or_insert_with(|| {
-            Box::new(LargeOutput {
+        let counted = self.output.get_or_insert_with(|| {
+            Box::new(CountedOutput {
                 charge: budget.charge(MemoryUse::Output, 0),
                 unread: 0,
                 free_at,
             })
         });
-        if now >= large.free_at || budget.has_much_unread_output() {
-            large.free_at = free_at;
+        if now >= counted.free_at || budget.has_much_unread_output() {
+            counted.free_at = free_at;
             out.free_buffer();
         }
         let unread = out.unqueued_len();
-        let unread_before = std::mem::replace(&mut large.unread, unread);
-        if out.memory() <= UNCOUNTED_OUTPUT_BYTES {
+        let unread_before = std::mem::replace(&mut counted.unread, unread);
+        if out.memory() <= FIXED_BUFFER_BYTES && !out.holds_memory() {
             self.output = None;
         } else {
-            large.charge.resize(out.memory());
+            counted.charge.resize(out.memory());
         }
         let grows = unread_before > UNREAD_BYTES_MAX && unread > unread_before;
         if grows && budget.exceeds_share(MemoryUse::Output, 2) {
@@ -305,7 +311,7 @@ impl ConnectionMemory {
     /// Returns when [`Self::reserve`] or [`Self::note_output`] is due.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        let output = self.output.as_ref().map(|large| large.free_at);
+        let output = self.output.as_ref().map(|counted| counted.free_at);
         if self.upload.is_none() && self.slot.is_none() && self.held.is_none() {
             return output;
         }

@@ -170,6 +170,15 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
+    /// Counts output of any size. Call it when the output could not be written.
+    #[doc(hidden)]
+    pub fn note_unwritten(&mut self, now: Timestamp) {
+        let budget = self.services.state.memory();
+        if let Err(error) = self.memory.count_output(budget, &mut self.out, now) {
+            self.close_for_memory(error, now);
+        }
+    }
+
     #[inline]
     fn note_input(&mut self, unparsed: usize) {
         // The listener bounds the input of a handshake.

@@ -27,7 +27,7 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,
-        uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::HeldInput]),
+        uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::SmallUploads, MemoryUse::HeldInput]),
         messages_bytes: sum(&messages),
         output_bytes: sum(&[MemoryUse::Output, MemoryUse::Deliveries]),
         waiting_reservations: budget.n_waiting() as u64,

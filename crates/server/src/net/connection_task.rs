@@ -685,9 +685,10 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         Ok(())
     }
 
-    /// Moves the unwritten output to a file if others need its memory.
+    /// Counts the unwritten output, and moves it to a file if others need its memory.
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
+        self.session.note_unwritten(now);
         let spool = self.spool.get_or_insert_default();
         let has_waiting =
             !self.session.output().holds_memory() && self.session.has_proxied_deliveries();

@@ -250,8 +250,8 @@ pub struct MemoryBudgetStats {
     pub limit_bytes: u64,
     /// The largest message that the node's memory allows.
     pub largest_message_bytes: u64,
-    /// Large messages that are being received, at their announced size, and input that waits for
-    /// a request or an authentication backend.
+    /// Messages that are being received, large ones at their announced size, and input that waits
+    /// for a request or an authentication backend.
     pub uploads_bytes: u64,
     /// Complete messages in memory: in queues, in replication logs, and on their way to the disk or
     /// to another node.

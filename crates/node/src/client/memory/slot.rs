@@ -1,8 +1,9 @@
 //! Bounds the memory of incomplete messages that are too small for the budget's line.
 //!
-//! Each takes a *slot* of [`UNCOUNTED_BYTES_MAX`] from a budget of their own, so they never wait
-//! behind large messages. Without a free slot all reads are [`FREE_BYTES`] long, so a smaller
-//! message needs none, and a connection gives its slot back when its message is complete.
+//! Their bytes count in the budget, but they wait for a *slot* of [`UNCOUNTED_BYTES_MAX`] in a line
+//! of their own, so never behind large messages. Without a free slot all reads are [`FREE_BYTES`]
+//! long, so a smaller message needs none, and a connection gives its slot back when its message is
+//! complete.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Returns whether this much incomplete input needs a slot. More is in the budget itself.
+    /// Returns whether this much incomplete input needs a slot. More has a reservation.
     #[inline]
     pub(super) fn is_needed(received: usize) -> bool {
         (FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&received)

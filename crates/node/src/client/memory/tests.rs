@@ -195,13 +195,42 @@ fn idle_output_buffer_is_freed_and_unread_replies_are_bounded() {
 fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
     let budget = budget();
     let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());
-    out.buf().resize(2 * UNCOUNTED_OUTPUT_BYTES, 0);
-    out.advance(2 * UNCOUNTED_OUTPUT_BYTES);
+    out.buf().resize(2 * FIXED_BUFFER_BYTES, 0);
+    out.advance(2 * FIXED_BUFFER_BYTES);
     assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
-    assert_eq!(budget.used_for(MemoryUse::Output), 2 * UNCOUNTED_OUTPUT_BYTES);
+    assert_eq!(budget.used_for(MemoryUse::Output), 2 * FIXED_BUFFER_BYTES);
     let _others = budget.charge(MemoryUse::Output, 3 * MIB);
     assert_eq!(memory.note_output(&budget, &mut out, Timestamp(1)), Ok(()));
     assert_eq!(budget.used_for(MemoryUse::Output), 3 * MIB);
+}
+
+#[test]
+fn unwritten_output_of_any_size_counts_until_it_is_written() {
+    let budget = budget();
+    let mut memory = ConnectionMemory::default();
+    let mut out = Output::new();
+    out.buf().resize(1, 0);
+    assert_eq!(memory.count_output(&budget, &mut out, Timestamp(0)), Ok(()));
+    assert!(budget.used_for(MemoryUse::Output) > 0);
+    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(1)), Ok(()));
+    assert!(budget.used_for(MemoryUse::Output) > 0);
+    out.advance(1);
+    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(2)), Ok(()));
+    assert_eq!((budget.used(), memory.next_deadline()), (0, None));
+}
+
+#[test]
+fn incomplete_input_of_any_size_counts_once() {
+    let budget = budget();
+    let mut client = Client::new(&budget);
+    let mut used_after = |received, size| {
+        assert_eq!(client.upload(received, size, 0), Ok(true));
+        budget.used()
+    };
+    assert_eq!(used_after(1, 100), 1);
+    assert_eq!(used_after(30_000, 31_000), 30_000);
+    assert_eq!(used_after(100, MIB), MIB);
+    assert_eq!(used_after(0, 0), 0);
 }
 
 #[test]

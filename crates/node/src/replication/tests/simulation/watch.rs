@@ -31,8 +31,9 @@ const NODE_TIMERS_MAX: usize = 7;
 const REFUSED_AFTER_MS: u64 = 60_000;
 
 /// All uses of the memory budget.
-pub(super) const MEMORY_USES: [MemoryUse; 9] = [
+pub(super) const MEMORY_USES: [MemoryUse; 10] = [
     MemoryUse::Uploads,
+    MemoryUse::SmallUploads,
     MemoryUse::Messages,
     MemoryUse::Reads,
     MemoryUse::Queued,
