@@ -178,7 +178,7 @@ impl Checkpointer {
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.state.queues().all() {
             self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
-                queue.log_mut().joins_sweep().then(|| queue.log_mut().checkpoint(OpIndex(0)))
+                queue.log_mut().joins_sweep().then(|| queue.log_mut().sweep())
             });
         }
     }

@@ -55,6 +55,12 @@ impl Log {
         n_obsolete > 0 && self.disk.joins_sweep(n_obsolete, self.checkpoint_cost())
     }
 
+    /// Builds the checkpoint of a sweep, which deletes the obsolete chunks and writes no new ones.
+    #[must_use]
+    pub fn sweep(&mut self) -> Checkpoint {
+        self.checkpointer().sweep()
+    }
+
     /// Records that group commit `gcn` wrote a block in chunk format, so that a checkpoint can
     /// refer to it instead of writing it again.
     pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {

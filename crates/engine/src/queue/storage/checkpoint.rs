@@ -99,6 +99,12 @@ impl Checkpointer<'_> {
         self.checkpoint_of(|_, slot| slot.kind != Durability::Transient && slot.first_op <= upto.0)
     }
 
+    /// Builds a checkpoint that flushes nothing. One up to op 0 would flush the persistent messages
+    /// of a queue without a log.
+    pub(in crate::queue) fn sweep(&mut self) -> Checkpoint {
+        self.checkpoint_with(|_, _, _| {})
+    }
+
     /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
         let may_grow = self.may_grow;

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::{EntryTimes, LogCommand, StateMachine};
+use leveret_engine::queue::storage::ops::LogMode;
 use leveret_engine::settings::QueueSettings;
-use leveret_engine::{Body, NewRecord, PublishBatch, Settlement, Table};
+use leveret_engine::{Body, Effects, NewRecord, PublishBatch, Settlement, Table};
 use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
 use leveret_store::MessageStore;
 
@@ -218,6 +219,22 @@ fn small_message_is_read_without_the_large_one_behind_it() {
     bench.commit();
     assert!(bench.main.queue.lock().log().block_memory() < 10_000);
     assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(5_000));
+}
+
+#[test]
+fn sweep_copies_no_persistent_message_of_a_queue_without_a_log() {
+    let bench = Bench::new();
+    bench.main.queue.lock().set_log(LogMode::Memory, NOW, &mut Effects::default());
+    bench.fill(4, 1 << 20, true);
+    bench.node.limit_memory(1);
+    bench.commit();
+    assert!(bench.store.figures().chunks > 0);
+    assert_eq!(drained(&bench), [0, 1, 2, 3]);
+    bench.fill(1, 1 << 20, true);
+    bench.node.state().journal().request_sweep();
+    bench.commit();
+    assert_eq!(bench.store.figures().chunks, 0);
+    assert_eq!(drained(&bench), [0]);
 }
 
 #[test]
