@@ -2,6 +2,7 @@
 //! slot be dropped without a scan, and detects attempts to drop a missing chunk.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::RangeInclusive;
 
 use super::chunk_data::ChunkLocation;
 use crate::keys::{self, CHUNK_KEY};
@@ -9,14 +10,14 @@ use crate::segments::{Kind, Span};
 use crate::{ChunkKey, Gcn, Slot};
 
 type Name = [u8; CHUNK_KEY];
-/// A slot and an inverted priority, which sorts like the keys.
-type Level = (Slot, u8);
+/// A slot, an inverted priority, a first position and a group commit, which sorts like the names.
+type SortKey = (Slot, u8, u64, Gcn);
 
-/// All live chunks, at about 60 bytes each: 10 MB for 40 GB of 256 KiB chunks.
+/// All live chunks, at about 150 bytes each: 25 MB for 40 GB of 256 KiB chunks.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
-    levels: BTreeMap<Level, BTreeMap<(u64, Gcn), ChunkLocation>>,
-    count: u64,
+    /// One map for all, because a map for each slot or priority would take 700 bytes at least.
+    locations: BTreeMap<SortKey, ChunkLocation>,
     /// The number of chunks with a value (data or pointer) in the chunk column family.
     in_database: u64,
     /// The locations of dropped chunks. They retain their segments until the drop is durable.
@@ -26,41 +27,26 @@ pub(super) struct Chunks {
 impl Chunks {
     /// Adds a chunk or updates its location.
     pub(super) fn add(&mut self, key: &ChunkKey, location: ChunkLocation) {
-        self.count_in(&location);
-        let level = self.levels.entry(level(key)).or_default();
-        if let Some(before) = level.insert((key.first_seq, key.gcn), location) {
+        self.in_database += u64::from(has_value(&location));
+        if let Some(before) = self.locations.insert(sort_key(key), location) {
             self.count_out(before);
         }
     }
 
     pub(super) fn remove(&mut self, key: &ChunkKey) {
-        let Some(chunks) = self.levels.get_mut(&level(key)) else { return };
-        let dropped = chunks.remove(&(key.first_seq, key.gcn));
-        if chunks.is_empty() {
-            self.levels.remove(&level(key));
-        }
-        if let Some(location) = dropped {
+        if let Some(location) = self.locations.remove(&sort_key(key)) {
             self.count_out(location);
         }
     }
 
     pub(super) fn remove_slot(&mut self, slot: Slot) {
-        let levels: Vec<Level> = self.of(slot).map(|(level, _)| *level).collect();
-        for level in levels {
-            let dropped = self.levels.remove(&level).unwrap_or_default();
-            dropped.into_values().for_each(|location| self.count_out(location));
-        }
-    }
-
-    fn count_in(&mut self, location: &ChunkLocation) {
-        self.count += 1;
-        self.in_database += u64::from(has_value(location));
+        let keys: Vec<ChunkKey> = self.keys_of(slot).collect();
+        keys.iter().for_each(|key| self.remove(key));
     }
 
     fn count_out(&mut self, location: ChunkLocation) {
         let in_database = u64::from(has_value(&location));
-        assert!(self.count > 0 && self.in_database >= in_database, "chunks are miscounted");
-        self.count -= 1;
+        assert!(self.in_database >= in_database, "chunks are miscounted");
         self.in_database -= in_database;
         if !matches!(location, ChunkLocation::Database) {
             self.dropped.push(location);
@@ -74,7 +60,7 @@ impl Chunks {
 
     /// Returns the location of a chunk's data, or `None` if the chunk does not exist.
     pub(super) fn location(&self, key: &ChunkKey) -> Option<&ChunkLocation> {
-        self.levels.get(&level(key))?.get(&(key.first_seq, key.gcn))
+        self.locations.get(&sort_key(key))
     }
 
     pub(super) fn contains(&self, key: &ChunkKey) -> bool {
@@ -82,7 +68,7 @@ impl Chunks {
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.count
+        self.locations.len() as u64
     }
 
     pub(super) fn count_in_database(&self) -> u64 {
@@ -108,41 +94,31 @@ impl Chunks {
     }
 
     fn in_segments(&self, kind: Kind) -> impl Iterator<Item = (ChunkKey, &Span)> {
-        self.levels.iter().flat_map(move |(level, chunks)| {
-            let spans =
-                chunks.iter().filter_map(move |(at, location)| Some((at, location.span_in(kind)?)));
-            spans.map(|((first_seq, gcn), span)| (key(*level, *first_seq, *gcn), span))
-        })
-    }
-
-    /// Returns the number of chunks in a slot.
-    pub(super) fn count_of(&self, slot: Slot) -> u64 {
-        self.of(slot).map(|(_, chunks)| chunks.len() as u64).sum()
+        self.all().filter_map(move |(key, location)| Some((key, location.span_in(kind)?)))
     }
 
     /// Iterates over a slot's chunks in key order.
     pub(super) fn keys_of(&self, slot: Slot) -> impl Iterator<Item = ChunkKey> {
-        self.of(slot).flat_map(|(level, chunks)| {
-            chunks.keys().map(|(first_seq, gcn)| key(*level, *first_seq, *gcn))
-        })
+        self.keys_at(slot, 0..=u8::MAX)
     }
 
     /// Returns the first and last key of each priority level of a slot, highest priority first.
     pub(super) fn ranges_of(&self, slot: Slot) -> Vec<(Name, Name)> {
-        let ends = |(level, chunks): (&Level, &BTreeMap<(u64, Gcn), ChunkLocation>)| {
-            let name = |(first_seq, gcn): &(u64, Gcn)| keys::chunk(&key(*level, *first_seq, *gcn));
-            Some((name(chunks.first_key_value()?.0), name(chunks.last_key_value()?.0)))
-        };
-        self.of(slot).filter_map(ends).collect()
+        let mut ranges = Vec::new();
+        let mut next = self.keys_of(slot).next();
+        while let Some(first) = next {
+            let priority = first.priority;
+            let last = self.keys_at(slot, priority..=priority).next_back().unwrap_or(first);
+            ranges.push((keys::chunk(&first), keys::chunk(&last)));
+            next = priority.checked_sub(1).and_then(|lower| self.keys_at(slot, 0..=lower).next());
+        }
+        ranges
     }
 
     /// Returns the `n` oldest chunks after `after` whose data is in the database.
     pub(super) fn oldest(&self, after: Option<ChunkKey>, n: usize) -> Vec<ChunkKey> {
-        let all = self.levels.iter().flat_map(|(level, chunks)| {
-            let here =
-                chunks.iter().filter(|(_, location)| matches!(location, ChunkLocation::Database));
-            here.map(|((first_seq, gcn), _)| key(*level, *first_seq, *gcn))
-        });
+        let here = self.all().filter(|(_, location)| matches!(location, ChunkLocation::Database));
+        let all = here.map(|(key, _)| key);
         let age = |key: &ChunkKey| (key.gcn, *key);
         let mut all: Vec<_> = all.filter(|key| Some(age(key)) > after.as_ref().map(age)).collect();
         all.sort_unstable_by_key(age);
@@ -150,11 +126,19 @@ impl Chunks {
         all
     }
 
-    fn of(
+    fn all(&self) -> impl Iterator<Item = (ChunkKey, &ChunkLocation)> {
+        self.locations.iter().map(|(key, location)| (chunk_key(key), location))
+    }
+
+    /// Iterates over a slot's chunks of these priorities in key order.
+    fn keys_at(
         &self,
         slot: Slot,
-    ) -> impl Iterator<Item = (&Level, &BTreeMap<(u64, Gcn), ChunkLocation>)> {
-        self.levels.range((slot, 0)..=(slot, 255))
+        priorities: RangeInclusive<u8>,
+    ) -> impl DoubleEndedIterator<Item = ChunkKey> {
+        let first = (slot, u8::MAX - priorities.end(), 0, Gcn(0));
+        let last = (slot, u8::MAX - priorities.start(), u64::MAX, Gcn(u64::MAX));
+        self.locations.range(first..=last).map(|(key, _)| chunk_key(key))
     }
 }
 
@@ -163,12 +147,12 @@ fn has_value(location: &ChunkLocation) -> bool {
     matches!(location, ChunkLocation::Database | ChunkLocation::Record(_))
 }
 
-fn level(key: &ChunkKey) -> Level {
-    (key.slot, 255 - key.priority)
+fn sort_key(key: &ChunkKey) -> SortKey {
+    (key.slot, u8::MAX - key.priority, key.first_seq, key.gcn)
 }
 
-fn key((slot, inverted): Level, first_seq: u64, gcn: Gcn) -> ChunkKey {
-    ChunkKey { slot, priority: 255 - inverted, first_seq, gcn }
+fn chunk_key(&(slot, inverted, first_seq, gcn): &SortKey) -> ChunkKey {
+    ChunkKey { slot, priority: u8::MAX - inverted, first_seq, gcn }
 }
 
 #[cfg(test)]
@@ -200,6 +184,20 @@ mod tests {
     }
 
     #[test]
+    fn each_priority_of_a_slot_has_its_own_range() {
+        let mut chunks = Chunks::default();
+        for (priority, seq) in [(255, 1), (255, 2), (1, 3), (0, 4), (0, 5)] {
+            for slot in [6, 7, 8].map(Slot) {
+                chunks.add(&ChunkKey { slot, ..key(priority, seq) }, ChunkLocation::Database);
+            }
+        }
+        let ends = [(255, 1, 2), (1, 3, 3), (0, 4, 5)].map(|(priority, first, last)| {
+            (keys::chunk(&key(priority, first)), keys::chunk(&key(priority, last)))
+        });
+        assert_eq!(chunks.ranges_of(Slot(7)), ends);
+    }
+
+    #[test]
     fn slot_keys_are_ordered_by_descending_priority() {
         let mut chunks = Chunks::default();
         chunks.add(&key(1, 0), ChunkLocation::Database);
@@ -209,7 +207,7 @@ mod tests {
         assert_eq!(chunks.oldest(None, 1)[0].slot, Slot(8));
         assert_eq!(chunks.oldest(Some(key(1, 0)), 9), [key(9, 5)]);
         chunks.remove_slot(Slot(7));
-        assert_eq!((chunks.count(), chunks.count_of(Slot(7))), (1, 0));
+        assert_eq!((chunks.count(), chunks.keys_of(Slot(7)).count()), (1, 0));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::{Batch, BodyId, BodyPut, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, Stor
 
 /// A dropped slot with more chunks than this is removed by range. A range tombstone slows every
 /// read until the next flush, while a point delete costs only once.
-const POINT_DELETES_MAX: u64 = 256;
+const POINT_DELETES_MAX: usize = 256;
 
 /// Extra capacity for the marks and the retired records of a typical batch.
 const FRAMING: usize = 1024;
@@ -167,7 +167,7 @@ impl Encoder<'_> {
         let new = new.iter().filter(|key| key.slot == slot);
         new.for_each(|key| self.drop_chunk(key));
         let chunks = &self.writer.chunks;
-        if chunks.count_of(slot) <= POINT_DELETES_MAX {
+        if chunks.keys_of(slot).nth(POINT_DELETES_MAX).is_none() {
             let left = chunks.keys_of(slot).filter(|key| !dropped.contains(key));
             left.for_each(|key| self.drop_chunk(&key));
             return;
