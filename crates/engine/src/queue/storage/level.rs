@@ -166,6 +166,10 @@ impl Level {
             return Some(block);
         }
         self.trim_tail();
+        if self.slots.capacity() == 0 {
+            // Many levels never get a second slot, and a queue may have 256 levels.
+            self.slots.reserve_exact(1);
+        }
         if block.byte_len() < COPY_BELOW && !self.slots.is_empty() && Arc::strong_count(&block) > 1
         {
             // Start an unshared block, so that later batches can be copied into it.
