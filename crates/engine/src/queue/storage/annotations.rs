@@ -71,8 +71,9 @@ impl Annotations {
         self.delays.insert(at, until);
     }
 
-    pub(in crate::queue) fn has_delays(&self, range: &Range<u64>) -> bool {
-        self.delays.range(range.clone()).next().is_some()
+    /// Like [`Self::leading_run`], for the due times of requeues. Returns only the end.
+    pub(in crate::queue) fn leading_delay(&self, range: Range<u64>) -> u64 {
+        leading_run(&self.delays, range).0
     }
 
     /// Removes and returns the due times of a range's requeues.
@@ -110,7 +111,9 @@ pub(in crate::queue) fn headers_memory(headers: &[u8]) -> usize {
     ENTRY_BYTES + headers.len()
 }
 
-fn leading_run<T>(entries: &BTreeMap<u64, T>, range: Range<u64>) -> (u64, Option<&T>) {
+/// Returns the end of the leading run of `range`: one position with its entry, or all positions up
+/// to the next entry.
+pub(super) fn leading_run<T>(entries: &BTreeMap<u64, T>, range: Range<u64>) -> (u64, Option<&T>) {
     match entries.range(range.clone()).next() {
         Some((at, entry)) if *at == range.start => (at + 1, Some(entry)),
         Some((at, _)) => (*at, None),

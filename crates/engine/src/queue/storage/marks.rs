@@ -1,7 +1,7 @@
 //! Per-message state of a level: redelivery flags, failures, return counts, parking and
 //! annotations. It is sparse, and absent in a level where no message was returned or parked.
 
-use crate::queue::storage::annotations::Annotations;
+use crate::queue::storage::annotations::{Annotations, leading_run};
 use crate::queue::storage::ops::{DropReason, ReturnCause, ReturnCounts};
 use crate::queue::storage::returns::ReturnRuns;
 use crate::seq::RangeSet;
@@ -243,6 +243,12 @@ impl Marks {
         let returns = self.returns(at);
         let inherited = self.inherited.get(&at).copied();
         returns.failed.saturating_sub(inherited.unwrap_or(0)).min(returns.all)
+    }
+
+    /// Returns the end of a leading run of `range` with equal [`Self::own_failures`].
+    pub(in crate::queue) fn equal_own_failures(&self, range: Range<u64>) -> u64 {
+        let (end, _) = self.returns.leading(range.clone());
+        leading_run(&self.inherited, range.start..end).0
     }
 
     /// Removes the durable marks of positions outside `live`.

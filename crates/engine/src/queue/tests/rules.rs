@@ -6,6 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, ConfirmOutcome, DeleteCause, Effects};
+use crate::queue::storage::level::counted::take_visits;
 use crate::queue::storage::ops::{
     LogMode, OpIndex, Persistence, QueueOp, ReturnCounts, Visibility,
 };
@@ -708,6 +709,40 @@ fn delivery_limit_dead_letters_after_too_many_failures() {
     bench.settle(0, 0, 1, Settlement::RequeueFailed);
     assert_eq!(bench.deaths(), [(1, "delivery_limit")]);
     assert_eq!((bench.get(), bench.queue.delivery_counts().count()), (None, 0));
+}
+
+#[test]
+fn delivery_limit_applies_to_each_message_of_a_range() {
+    let mut bench = with(|settings| {
+        settings.counts_deliveries = true;
+        settings.delivery_limit = Some(1);
+    });
+    bench.publish(1..6);
+    assert_eq!(drain(&mut bench), [1, 2, 3, 4, 5]);
+    bench.settle(0, 1, 2, Settlement::RequeueFailed);
+    bench.settle(0, 3, 1, Settlement::Requeue);
+    assert_eq!(drain(&mut bench), [-2, -3, -4]);
+    bench.settle(0, 0, 5, Settlement::RequeueFailed);
+    assert_eq!(bench.deaths(), [(2, "delivery_limit"), (3, "delivery_limit")]);
+    assert_eq!(drain(&mut bench), [-1, -4, -5]);
+}
+
+#[test]
+fn work_of_a_return_under_a_delivery_limit_does_not_grow_with_its_messages() {
+    let visits_for = |n: u32, limit| {
+        let mut bench = with(|settings| {
+            settings.counts_deliveries = true;
+            settings.delivery_limit = Some(limit);
+        });
+        bench.publish(0..n.into());
+        assert_eq!(drain(&mut bench).len(), n as usize);
+        take_visits();
+        bench.settle(0, 0, n, Settlement::RequeueFailed);
+        take_visits()
+    };
+    for limit in [0, 1] {
+        assert_eq!(visits_for(100, limit), visits_for(10, limit), "with a limit of {limit}");
+    }
 }
 
 #[test]

@@ -50,11 +50,19 @@ impl ReturnRules {
         Self { queue, limit, retry: retry.filter(|retry| counts && retry.applies_to(failed)) }
     }
 
-    /// Whether all messages of a range are requeued at once.
-    pub(in crate::queue) fn requeues_all(&self, level: &Level, range: &Range<u64>) -> bool {
-        self.limit.is_none()
-            && self.retry.is_none()
-            && !level.marks.as_ref().is_some_and(|marks| marks.annotations.has_delays(range))
+    /// Returns the leading messages of a range that have the same [`Self::fate`]. A client that
+    /// leaves can return millions at once. One that may be delayed is alone.
+    pub(in crate::queue) fn leading_run(&self, level: &Level, range: Range<u64>) -> Range<u64> {
+        let start = range.start;
+        if self.retry.is_some() {
+            return start..start + 1;
+        }
+        let Some(marks) = &level.marks else { return range };
+        let end = marks.annotations.leading_delay(range);
+        if self.limit.is_none() {
+            return start..end;
+        }
+        start..marks.equal_own_failures(start..end)
     }
 
     /// Decides on a message whose return is already counted, and uses up its annotated delay.

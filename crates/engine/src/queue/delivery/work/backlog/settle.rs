@@ -83,7 +83,7 @@ impl Backlog {
         &mut self,
         log: &mut Log,
         at: usize,
-        range: Range<u64>,
+        mut range: Range<u64>,
         failed: bool,
         now: Timestamp,
         fx: &mut Effects,
@@ -93,19 +93,18 @@ impl Backlog {
             log.emit(QueueOp::Return { range: log.messages.seq_range(at, &range), from }, fx, self);
         }
         let rules = ReturnRules::new(log.identity.id, &log.settings, failed);
-        if rules.requeues_all(&log.messages[at], &range) {
-            return self.requeue(log, log.messages.seq_range(at, &range));
-        }
-        for position in range {
-            let one = position..position + 1;
+        while !range.is_empty() {
+            let run = rules.leading_run(&log.messages[at], range.clone());
+            let position = run.start;
+            range.start = run.end;
             match rules.fate(&mut log.messages[at], position, now) {
-                Fate::Requeue => self.requeue(log, log.messages.seq_range(at, &one)),
+                Fate::Requeue => self.requeue(log, log.messages.seq_range(at, &run)),
                 Fate::Delay(until) => {
                     log.stats.requeued += 1;
                     let op = delays::retry(&mut log.messages[at], position, until, fx);
                     log.emit(op, fx, self);
                 }
-                Fate::Discard => self.discard(log, at, one, DropReason::DeliveryLimit, fx),
+                Fate::Discard => self.discard(log, at, run, DropReason::DeliveryLimit, fx),
             }
         }
     }
