@@ -6,7 +6,7 @@
 //! second bound, above which it holds them for all consumers. The budget is exhausted before
 //! that, so the connections whose clients do not read move their deliveries to disk first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
@@ -14,7 +14,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
 use leveret_engine::{Block, Corrupt, Delivery};
 use leveret_frontend::memory::{
-    Charge, MemoryBudget, MemoryLimits, MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes, with_guard,
+    Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes, with_guard,
 };
 use parking_lot::Mutex;
 
@@ -38,38 +38,24 @@ pub(crate) struct DeliveryGate {
     unread: Mutex<Unread>,
 }
 
-/// A part of a delivery, in bytes.
-#[derive(Clone, Copy)]
-enum Part {
-    LargeBody(usize),
-    /// All but the large bodies.
-    Rest(usize),
-}
-
+#[derive(Default)]
 struct Unread {
-    /// These have their own charges in the budget.
+    /// The large bodies. All other bytes are the budget's [`MemoryUse::Deliveries`].
     large_bytes: usize,
-    rest: Charge,
     /// The last request to each leader that holds deliveries. The limits may have changed since.
     holding: BTreeMap<NodeId, DeliveryHold>,
 }
 
 impl Unread {
-    fn new(memory: &Arc<MemoryBudget>) -> Self {
-        Self {
-            large_bytes: 0,
-            rest: memory.charge(MemoryUse::Deliveries, 0),
-            holding: BTreeMap::new(),
-        }
-    }
-
-    fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
+    fn hold(&self, memory: &MemoryBudget) -> DeliveryHold {
+        let limits = memory.limits();
+        let small_bytes = memory.used_for(MemoryUse::Deliveries);
         let small_max = limits.total.saturating_mul(UNREAD_SMALL_TIMES_MAX);
         let largest = limits.largest_without_turn();
         let large_max = largest.saturating_mul(UNREAD_LARGEST_MAX).max(limits.total + largest);
-        if self.large_bytes + self.rest.bytes() <= limits.total / UNREAD_SHARE {
+        if self.large_bytes + small_bytes <= limits.total / UNREAD_SHARE {
             DeliveryHold::Off
-        } else if self.rest.bytes() > small_max {
+        } else if small_bytes > small_max {
             DeliveryHold::AllSizes
         } else if self.large_bytes <= large_max {
             DeliveryHold::Behind
@@ -78,32 +64,26 @@ impl Unread {
         }
     }
 
-    /// Counts a part, and returns what its leader must hold. The request is repeated, because a
-    /// leader forgets it when a connection closes.
-    fn add(&mut self, leader: NodeId, part: Part, limits: MemoryLimits) -> DeliveryHold {
-        match part {
-            Part::LargeBody(bytes) => self.large_bytes += bytes,
-            Part::Rest(bytes) => self.rest.resize(self.rest.bytes() + bytes),
-        }
-        let hold = self.hold(limits);
+    /// Counts further bytes, and returns what their leader must hold. The request is repeated,
+    /// because a leader forgets it when a connection closes.
+    fn add(&mut self, leader: NodeId, large_bytes: usize, memory: &MemoryBudget) -> DeliveryHold {
+        self.large_bytes += large_bytes;
+        let hold = self.hold(memory);
         if hold != DeliveryHold::Off {
             self.holding.insert(leader, hold);
         }
         hold
     }
 
-    /// Forgets a part, and returns the leaders that must be told the lower [`Self::hold`].
-    fn remove(&mut self, part: Part, limits: MemoryLimits) -> BTreeSet<NodeId> {
-        match part {
-            Part::LargeBody(bytes) => self.large_bytes -= bytes,
-            Part::Rest(bytes) => self.rest.resize(self.rest.bytes() - bytes),
-        }
-        let hold = self.hold(limits);
-        let mut eased = BTreeSet::new();
+    /// Forgets bytes, and returns the leaders that must be told a lower hold.
+    fn remove(&mut self, large_bytes: usize, memory: &MemoryBudget) -> Vec<(NodeId, DeliveryHold)> {
+        self.large_bytes -= large_bytes;
+        let hold = self.hold(memory);
+        let mut eased = Vec::new();
         for (leader, requested) in &mut self.holding {
             if hold < *requested {
                 *requested = hold;
-                eased.insert(*leader);
+                eased.push((*leader, hold));
             }
         }
         if hold == DeliveryHold::Off {
@@ -118,7 +98,7 @@ impl DeliveryGate {
         Arc::new(Self {
             peers: Arc::clone(peers),
             memory: Arc::clone(memory),
-            unread: Mutex::new(Unread::new(memory)),
+            unread: Mutex::default(),
         })
     }
 
@@ -133,7 +113,7 @@ impl DeliveryGate {
             if body.len() <= UNCOUNTED_BYTES_MAX {
                 return body;
             }
-            let count = self.count(leader, Part::LargeBody(body.len()));
+            let count = self.count(leader, body.len());
             with_guard(body, count)
         });
         Ok(block)
@@ -142,16 +122,17 @@ impl DeliveryGate {
     /// Counts the bytes of a delivery that [`Self::unpack`] does not.
     pub(crate) fn charge_rest(self: &Arc<Self>, leader: NodeId, block: &Block) -> UnreadCharge {
         let bytes = size_of::<Delivery>() + size_of::<Block>() + untracked_bytes(block);
-        self.count(leader, Part::Rest(bytes))
+        let charge = self.memory.charge(MemoryUse::Deliveries, bytes);
+        UnreadCharge { _charge: charge, _count: self.count(leader, 0) }
     }
 
-    fn count(self: &Arc<Self>, leader: NodeId, part: Part) -> UnreadCharge {
+    fn count(self: &Arc<Self>, leader: NodeId, large_bytes: usize) -> Counted {
         let mut unread = self.unread.lock();
-        let hold = unread.add(leader, part, self.memory.limits());
+        let hold = unread.add(leader, large_bytes, &self.memory);
         if hold != DeliveryHold::Off {
             self.request_hold(leader, hold);
         }
-        UnreadCharge { part, gate: Arc::clone(self) }
+        Counted { large_bytes, gate: Arc::clone(self) }
     }
 
     /// Asks a leader for as much of a hold as the feature level has.
@@ -165,60 +146,75 @@ impl DeliveryGate {
     }
 }
 
-/// Counts a part of a delivery until it is dropped.
+/// Counts a delivery, besides its large bodies, until it is dropped.
 pub(crate) struct UnreadCharge {
-    part: Part,
+    /// It is dropped first, so that the gate sees the lower total.
+    _charge: Charge,
+    _count: Counted,
+}
+
+/// Counts a large body, if any, and eases the holds when it is dropped.
+struct Counted {
+    large_bytes: usize,
     gate: Arc<DeliveryGate>,
 }
 
-impl Drop for UnreadCharge {
+impl Drop for Counted {
     fn drop(&mut self) {
-        let limits = self.gate.memory.limits();
         let mut unread = self.gate.unread.lock();
-        for leader in unread.remove(self.part, limits) {
-            self.gate.request_hold(leader, unread.hold(limits));
+        for (leader, hold) in unread.remove(self.large_bytes, &self.gate.memory) {
+            self.gate.request_hold(leader, hold);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use leveret_frontend::memory::MemoryLimits;
+
     use super::*;
+
+    fn budget() -> Arc<MemoryBudget> {
+        let memory = Arc::new(MemoryBudget::default());
+        memory.set_limits(MemoryLimits::new(100 * UNREAD_SHARE, 100));
+        memory
+    }
 
     #[test]
     fn leaders_hold_more_above_each_bound_and_all_resume_below_it() {
-        let limits = MemoryLimits::new(100 * UNREAD_SHARE, 100);
-        let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
-        let mut unread = Unread::new(&Arc::default());
-        assert_eq!(unread.add(NodeId(1), Part::LargeBody(100), limits), DeliveryHold::Off);
-        assert_eq!(unread.add(NodeId(2), Part::LargeBody(300), limits), DeliveryHold::Behind);
-        assert_eq!(unread.add(NodeId(3), Part::LargeBody(2), limits), DeliveryHold::All);
-        assert!(unread.remove(Part::LargeBody(1), limits).is_empty());
-        assert_eq!(unread.remove(Part::LargeBody(1), limits), BTreeSet::from([NodeId(3)]));
-        assert_eq!(unread.hold(limits), DeliveryHold::Behind);
-        assert!(unread.remove(Part::LargeBody(299), limits).is_empty());
-        assert_eq!(unread.remove(Part::LargeBody(1), limits), leaders);
-        assert!(unread.remove(Part::LargeBody(100), limits).is_empty());
+        let memory = budget();
+        let mut unread = Unread::default();
+        assert_eq!(unread.add(NodeId(1), 100, &memory), DeliveryHold::Off);
+        assert_eq!(unread.add(NodeId(2), 300, &memory), DeliveryHold::Behind);
+        assert_eq!(unread.add(NodeId(3), 2, &memory), DeliveryHold::All);
+        assert!(unread.remove(1, &memory).is_empty());
+        assert_eq!(unread.remove(1, &memory), [(NodeId(3), DeliveryHold::Behind)]);
+        assert!(unread.remove(299, &memory).is_empty());
+        let resumed = [NodeId(2), NodeId(3)].map(|leader| (leader, DeliveryHold::Off));
+        assert_eq!(unread.remove(1, &memory), resumed);
+        assert!(unread.remove(100, &memory).is_empty());
     }
 
     #[test]
     fn hold_from_before_the_limits_were_raised_is_eased() {
-        let mut unread = Unread::new(&Arc::default());
-        let hold = unread.add(NodeId(1), Part::Rest(1_000), MemoryLimits::new(300, 100));
-        assert_eq!(hold, DeliveryHold::AllSizes);
-        let raised = MemoryLimits::new(900, 100);
-        assert_eq!(unread.remove(Part::Rest(1), raised), BTreeSet::from([NodeId(1)]));
-        assert_eq!(unread.hold(raised), DeliveryHold::Behind);
+        let memory = budget();
+        let mut unread = Unread::default();
+        let _small = memory.charge(MemoryUse::Deliveries, 1_000);
+        assert_eq!(unread.add(NodeId(1), 0, &memory), DeliveryHold::AllSizes);
+        memory.set_limits(MemoryLimits::new(900, 100));
+        assert_eq!(unread.remove(0, &memory), [(NodeId(1), DeliveryHold::Behind)]);
     }
 
     #[test]
     fn only_small_messages_stop_the_small_ones_of_consumers_that_keep_up() {
-        let limits = MemoryLimits::new(300, 100);
-        let mut unread = Unread::new(&Arc::default());
-        let mut add = |part| unread.add(NodeId(1), part, limits);
-        assert_eq!(add(Part::Rest(300 * UNREAD_SMALL_TIMES_MAX)), DeliveryHold::Behind);
-        assert_eq!(add(Part::LargeBody(10_000)), DeliveryHold::All);
-        assert_eq!(add(Part::Rest(1)), DeliveryHold::AllSizes);
-        assert_eq!(unread.remove(Part::Rest(1), limits).len(), 1);
+        let memory = budget();
+        let mut unread = Unread::default();
+        let _small = memory.charge(MemoryUse::Deliveries, 300 * UNREAD_SMALL_TIMES_MAX);
+        assert_eq!(unread.add(NodeId(1), 0, &memory), DeliveryHold::Behind);
+        assert_eq!(unread.add(NodeId(1), 10_000, &memory), DeliveryHold::All);
+        let last = memory.charge(MemoryUse::Deliveries, 1);
+        assert_eq!(unread.add(NodeId(1), 0, &memory), DeliveryHold::AllSizes);
+        drop(last);
+        assert_eq!(unread.remove(0, &memory), [(NodeId(1), DeliveryHold::All)]);
     }
 }
