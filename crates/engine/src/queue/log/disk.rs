@@ -22,7 +22,7 @@ use crate::time::Timestamp;
 /// Checkpoints and recovery.
 impl Log {
     /// Builds a checkpoint that makes the ops up to `upto` obsolete. Live messages published by
-    /// those ops are flushed to chunks; newer messages are not.
+    /// those ops are flushed to chunks; newer messages are not. Without a log, all have op 0.
     ///
     /// The caller must write every checkpoint, in the order of the calls, and call
     /// [`Queue::checkpoint_stored`] for each. Ops emitted before this call must be written in the

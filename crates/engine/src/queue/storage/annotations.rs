@@ -72,7 +72,7 @@ impl Annotations {
     }
 
     /// Like [`Self::leading_run`], for the due times of requeues. Returns only the end.
-    pub(in crate::queue) fn leading_delay(&self, range: Range<u64>) -> u64 {
+    pub(in crate::queue) fn delay_run_end(&self, range: Range<u64>) -> u64 {
         leading_run(&self.delays, range).0
     }
 

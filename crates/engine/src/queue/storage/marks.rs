@@ -310,3 +310,17 @@ pub(in crate::queue) enum Parking {
     /// A message that waits for this time.
     Until(Timestamp),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inherited_failure_splits_a_run_of_equal_return_counts() {
+        let mut marks = Marks::default();
+        marks.count_return(0..5, ReturnCause::Failure);
+        marks.set_inherited(2, 1);
+        assert_eq!([1, 2, 3].map(|at| marks.own_failures(at)), [1, 0, 1]);
+        assert_eq!([0, 2, 3, 5].map(|at| marks.equal_own_failures(at..9)), [2, 3, 5, 9]);
+    }
+}

@@ -112,6 +112,16 @@ fn delay_replaces_the_backoff_but_not_the_delivery_limit() {
 }
 
 #[test]
+fn delay_within_a_returned_range_holds_back_only_its_message() {
+    let mut bench = delivered(5, |_| {});
+    annotate(&mut bench, 2, None, Some(200));
+    bench.settle(1, 0, 5, Settlement::Requeue);
+    assert_eq!(bench.take_numbers(1), [0, -1, -3, -4]);
+    bench.tick(200);
+    assert_eq!(bench.take_numbers(1), [-2]);
+}
+
+#[test]
 fn annotations_apply_to_the_deliveries_of_an_earlier_leader() {
     let mut bench = delivered(2, |_| {});
     bench.cancel(1);

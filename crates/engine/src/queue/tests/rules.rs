@@ -738,7 +738,12 @@ fn work_of_a_return_under_a_delivery_limit_does_not_grow_with_its_messages() {
         assert_eq!(drain(&mut bench).len(), n as usize);
         take_visits();
         bench.settle(0, 0, n, Settlement::RequeueFailed);
-        take_visits()
+        let visits = take_visits();
+        let n_ready = if limit == 0 { 0 } else { n as usize };
+        assert_eq!(bench.ready() as usize, n_ready);
+        assert_eq!(bench.deaths().len(), n as usize - n_ready);
+        assert!(visits > 0);
+        visits
     };
     for limit in [0, 1] {
         assert_eq!(visits_for(100, limit), visits_for(10, limit), "with a limit of {limit}");

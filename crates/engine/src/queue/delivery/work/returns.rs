@@ -58,7 +58,7 @@ impl ReturnRules {
             return start..start + 1;
         }
         let Some(marks) = &level.marks else { return range };
-        let end = marks.annotations.leading_delay(range);
+        let end = marks.annotations.delay_run_end(range);
         if self.limit.is_none() {
             return start..end;
         }

@@ -100,6 +100,7 @@ impl Backlog {
             match rules.fate(&mut log.messages[at], position, now) {
                 Fate::Requeue => self.requeue(log, log.messages.seq_range(at, &run)),
                 Fate::Delay(until) => {
+                    debug_assert_eq!(run.end, position + 1, "a delay is for one message");
                     log.stats.requeued += 1;
                     let op = delays::retry(&mut log.messages[at], position, until, fx);
                     log.emit(op, fx, self);
