@@ -44,7 +44,7 @@ const UNDER_WAY_BYTES: usize = 512 * 1024;
 pub enum MemoryUse {
     /// Large messages that are being received from clients.
     Uploads,
-    /// What has arrived of all other incomplete messages.
+    /// What has arrived of all other incomplete messages, and other unparsed input.
     SmallUploads,
     /// Large bodies wherever they are, and the frames that wait for a peer connection.
     Messages,

@@ -287,7 +287,7 @@ impl NodeState {
         &self.spool_directory
     }
 
-    /// Returns the budget of incomplete messages that are too small for [`Self::memory`].
+    /// Returns the slots of incomplete messages that need no reservation in [`Self::memory`].
     #[inline]
     pub(crate) fn upload_slots(&self) -> &Arc<MemoryBudget> {
         &self.upload_slots

@@ -1,5 +1,5 @@
 //! A connection's part of the node's memory budget: its incomplete messages, its held input and its
-//! unread output. Hot path; a connection without those holds nothing.
+//! unread output. Hot path; a connection without those counts nothing.
 
 mod held;
 mod progress;
@@ -94,7 +94,8 @@ impl<'a> Budgets<'a> {
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     upload: Option<Box<Upload>>,
-    /// The incomplete input while there is no `upload`, which would count it.
+    /// The incomplete input while there is no `upload`, which would count it. Without a slot, it
+    /// is as of the last read.
     small_upload: Option<Charge>,
     slot: Option<Box<Slot>>,
     /// The input that the protocol has left to its caller, in bytes.

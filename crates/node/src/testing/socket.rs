@@ -202,8 +202,9 @@ impl<P: Protocol> Task<P> {
         self.needs_more = n_used == 0 && self.session.wants_read(now);
     }
 
-    /// Moves unread output out of a node that is short of memory.
+    /// Counts unread output, and moves it out of a node that is short of memory.
     fn spool(&mut self, now: Timestamp) {
+        self.session.note_unwritten(now);
         let is_unread =
             self.session.output().holds_memory() || self.session.has_proxied_deliveries();
         let mut has_more = is_unread && self.memory.is_short();

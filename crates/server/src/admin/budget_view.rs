@@ -51,6 +51,8 @@ mod tests {
         budget.set_limits(MemoryLimits::new(100, 50));
         let _charges = [
             (MemoryUse::Uploads, 1),
+            (MemoryUse::SmallUploads, 2),
+            (MemoryUse::HeldInput, 4),
             (MemoryUse::Messages, 150),
             (MemoryUse::Reads, 50),
             (MemoryUse::Queued, 4),
@@ -66,7 +68,7 @@ mod tests {
 
         let stats = stats_of(&budget);
         assert_eq!([stats.limit_bytes, stats.largest_message_bytes], [100, 50]);
-        assert_eq!([stats.uploads_bytes, stats.messages_bytes, stats.output_bytes], [1, 204, 5]);
+        assert_eq!([stats.uploads_bytes, stats.messages_bytes, stats.output_bytes], [7, 204, 5]);
         assert_eq!([stats.waiting_reservations, stats.waiting_connections], [2, 1]);
         assert_eq!(stats.closed_connections["upload_stalled"], 1);
         assert_eq!(stats.closed_connections["unread_output"], 0);

@@ -37,7 +37,7 @@ pub(in crate::client) struct Reader<'a> {
     pub(in crate::client) now: Timestamp,
 }
 
-/// A connection's incomplete messages, while they are too large to go uncounted.
+/// A connection's incomplete messages, while they are large enough to need a reservation.
 pub(super) struct Upload {
     reservation: Reservation,
     /// Since it took its place in line.

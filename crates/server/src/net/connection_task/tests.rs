@@ -4,6 +4,7 @@ use super::*;
 use crate::config::Config;
 use crate::startup::Server;
 use leveret_frontend::limits::ROUTED_PER_TURN_MAX;
+use leveret_frontend::memory::MemoryUse;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, DuplexStream, duplex};
 use tokio::task::JoinHandle;
@@ -106,6 +107,25 @@ async fn output_waits_outside_a_transport_that_cannot_flush() {
         task.write(&mut task::Context::from_waker(task::Waker::noop()), false).unwrap();
         assert_eq!(task.session.output().len(), n_left);
     }
+    task.finish(&End::Closed, &Span::none()).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_output_that_the_socket_refuses_counts_until_the_client_reads() {
+    let broker = Fixture::start("task-unwritten", |_| {}).await;
+    let (mut client, stream) = duplex(100);
+    let (peer, context) = broker.endpoints();
+    let now = context.clock.now();
+    let mut task = Task::<Connection, _>::open(stream, &peer, &context, &Span::none(), now);
+    task.session.output().buf().extend_from_slice(&[0; 150]);
+    let mut counted_after_send = || {
+        assert!(task.send(&mut task::Context::from_waker(task::Waker::noop()), now).is_ok());
+        context.node.memory().used_for(MemoryUse::Output)
+    };
+    assert!(counted_after_send() >= 50);
+    client.read_exact(&mut [0; 100]).await.unwrap();
+    assert_eq!(counted_after_send(), 0);
     task.finish(&End::Closed, &Span::none()).await;
     broker.stop().await;
 }
