@@ -114,6 +114,13 @@ struct CountedOutput {
     free_at: Timestamp,
 }
 
+impl CountedOutput {
+    fn new(budget: &Arc<MemoryBudget>, now: Timestamp) -> Box<Self> {
+        let charge = budget.charge(MemoryUse::Output, 0);
+        Box::new(Self { charge, unread: 0, free_at: now.plus(BUFFER_KEPT_MS) })
+    }
+}
+
 /// Returns the output size at which a connection takes no further deliveries.
 #[inline]
 pub(super) fn output_high(budget: &MemoryBudget) -> usize {
@@ -262,7 +269,8 @@ impl ConnectionMemory {
         }
     }
 
-    /// Like [`Self::count_output`], but skips a fixed buffer, which the next write is to empty.
+    /// Counts the output, and frees the memory that it has kept long enough. A fixed buffer counts
+    /// only after [`Self::begin_counting_output`], because the next write usually empties it.
     #[inline]
     pub(super) fn note_output(
         &mut self,
@@ -276,23 +284,20 @@ impl ConnectionMemory {
         self.count_output(budget, out, now)
     }
 
-    /// Counts the output, and frees the memory that it has kept long enough.
-    pub(super) fn count_output(
+    /// Has output of any size counted until it is written.
+    pub(super) fn begin_counting_output(&mut self, budget: &Arc<MemoryBudget>, now: Timestamp) {
+        self.output.get_or_insert_with(|| CountedOutput::new(budget, now));
+    }
+
+    fn count_output(
         &mut self,
         budget: &Arc<MemoryBudget>,
         out: &mut Output,
         now: Timestamp,
     ) -> Result<(), MemoryError> {
-        let free_at = now.plus(BUFFER_KEPT_MS);
-        let counted = self.output.get_or_insert_with(|| {
-            Box::new(CountedOutput {
-                charge: budget.charge(MemoryUse::Output, 0),
-                unread: 0,
-                free_at,
-            })
-        });
+        let counted = self.output.get_or_insert_with(|| CountedOutput::new(budget, now));
         if now >= counted.free_at || budget.has_much_unread_output() {
-            counted.free_at = free_at;
+            counted.free_at = now.plus(BUFFER_KEPT_MS);
             out.free_buffer();
         }
         let unread = out.unqueued_len();

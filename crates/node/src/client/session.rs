@@ -170,13 +170,11 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
-    /// Counts output of any size. Call it when the output could not be written.
+    /// Like [`Self::note_output`], for output of any size that could not be written.
     #[doc(hidden)]
     pub fn note_unwritten(&mut self, now: Timestamp) {
-        let budget = self.services.state.memory();
-        if let Err(error) = self.memory.count_output(budget, &mut self.out, now) {
-            self.close_for_memory(error, now);
-        }
+        self.memory.begin_counting_output(self.services.state.memory(), now);
+        self.note_output(now);
     }
 
     #[inline]
