@@ -16,6 +16,7 @@ mod rebuild;
 mod reclaim;
 mod recovery;
 mod relocate;
+mod replayed_bodies;
 mod rescue;
 mod scan;
 #[cfg(test)]

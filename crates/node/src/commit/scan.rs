@@ -1,11 +1,9 @@
 //! Reads the checkpoints, chunk indexes and commit records of queues from the store. Startup
 //! recovery, replica rebuilds and quarantine all use this scan.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use leveret_cluster::replication::Entry;
 use leveret_cluster::replication::stored::{
     CheckpointHead, LogWrite, Producers, ReplicaRecovery, decode_writes,
@@ -15,7 +13,7 @@ use leveret_engine::queue::storage::ops::encode::{CommitRecordReader, LoggedChun
 use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
 use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{QueueFormat, QueueId, Seq};
-use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::MemoryBudget;
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
 use super::encode::is_note;
@@ -23,6 +21,7 @@ use super::format::{
     PRODUCERS_ENTRY, REPLICA_ENTRY, VERSION_INCOMING, VERSION_PRODUCERS, VERSION_REPLICA,
     split_entry, split_head,
 };
+use super::replayed_bodies::ReplayedBodies;
 use super::window::{Ops, Relocation};
 use crate::state::{IdMap, QueueCell, decode_entry_ops, wrap_bodies};
 
@@ -201,7 +200,7 @@ impl StoredQueue {
     fn replay(
         &mut self,
         record: &mut CommitRecordReader<'_>,
-        bodies: &RecordBodies,
+        bodies: &ReplayedBodies,
         at: usize,
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
@@ -217,7 +216,7 @@ impl StoredQueue {
         let Some(encoded) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
             for op in read_ops_from(record, at..at + bytes.len()) {
                 let (index, mut op) = op.map_err(|error| error.to_string())?;
-                wrap_bodies(&mut op, |body| bodies.track(body, &self.memory));
+                wrap_bodies(&mut op, |body| bodies.share(body, &self.memory));
                 last = index;
                 self.recovery.replay_op(index, op);
             }
@@ -235,20 +234,6 @@ impl StoredQueue {
             self.replay_write(write)?;
         }
         Ok((last, relocation))
-    }
-}
-
-/// The large bodies of one commit record by their address, so that each counts once for all queues.
-#[derive(Default)]
-struct RecordBodies(RefCell<BTreeMap<(*const u8, usize), Bytes>>);
-
-impl RecordBodies {
-    fn track(&self, body: Bytes, memory: &Arc<MemoryBudget>) -> Bytes {
-        if body.len() <= UNCOUNTED_BYTES_MAX {
-            return body;
-        }
-        let key = (body.as_ptr(), body.len());
-        self.0.borrow_mut().entry(key).or_insert_with(|| memory.track(body)).clone()
     }
 }
 
@@ -317,12 +302,15 @@ pub(super) fn scan_store(
             stored.recovery.add_chunk(id, &meta);
         })?;
     }
-    store.records(&mut |gcn, record| match replay_record(gcn, record, &mut scan.queues) {
-        Ok(queues) => each_record(gcn, record.len() as u64, queues),
-        Err(what) => {
-            failed.get_or_insert(RecoveryError::Record { gcn, what });
-        }
-    })?;
+    let bodies = ReplayedBodies::default();
+    store.records(
+        &mut |gcn, record| match replay_record(gcn, record, &bodies, &mut scan.queues) {
+            Ok(queues) => each_record(gcn, record.len() as u64, queues),
+            Err(what) => {
+                failed.get_or_insert(RecoveryError::Record { gcn, what });
+            }
+        },
+    )?;
     failed.map_or(Ok(scan), Err)
 }
 
@@ -330,18 +318,18 @@ pub(super) fn scan_store(
 fn replay_record(
     gcn: Gcn,
     record: &[u8],
+    bodies: &ReplayedBodies,
     queues: &mut IdMap<Slot, StoredQueue>,
 ) -> Result<Vec<Ops>, String> {
     let mut all = Vec::new();
     let mut read = CommitRecordReader::new(record);
-    let bodies = RecordBodies::default();
     let mut left = record;
     while !left.is_empty() {
         let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
         left = rest;
         // The queue is deleted, or not part of this scan.
         let Some(found) = queues.get_mut(&slot) else { continue };
-        let last = found.replay(&mut read, &bodies, record.len() - rest.len() - ops.len(), ops);
+        let last = found.replay(&mut read, bodies, record.len() - rest.len() - ops.len(), ops);
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
         let journal = &found.cell.journal;
@@ -349,6 +337,7 @@ fn replay_record(
         let notes = journal.notes();
         all.push(Ops { cell: Arc::clone(&found.cell), generation, last, notes, relocation });
     }
+    bodies.end_record();
     Ok(all)
 }
 

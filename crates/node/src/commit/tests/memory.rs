@@ -146,6 +146,20 @@ fn replayed_body_counts_once_until_it_is_paged_out() {
 }
 
 #[test]
+fn body_that_several_records_hold_is_replayed_into_one_copy() {
+    const BODY_BYTES: usize = 1 << 20;
+    let bench = Bench::new();
+    let published = [0, 1, 0, 0, 1];
+    for number in published {
+        bench.publish_to_both(&bodies(number..number + 1, BODY_BYTES).next().unwrap().into());
+        bench.commit();
+    }
+    let after = bench.crash();
+    assert_eq!(after.node.memory().used(), 2 * BODY_BYTES);
+    assert_eq!(drained(&after), published);
+}
+
+#[test]
 fn small_messages_in_queues_count_and_make_room_for_uploads() {
     let bench = Bench::new();
     let memory = bench.node.memory();
