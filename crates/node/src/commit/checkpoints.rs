@@ -214,6 +214,7 @@ impl Checkpointer {
             return Ok(());
         }
         let cells = self.paging_candidates();
+        wanted = wanted.saturating_sub(self.evict_delivered(&cells, wanted));
         let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
         let spared = if self.memory.are_chunks_awaited() { 0 } else { self.memory.limit() / 2 };
         let mut short_excess = short.sum::<usize>().saturating_sub(spared);
@@ -260,6 +261,29 @@ impl Checkpointer {
             room -= memory;
         }
         cells
+    }
+
+    /// Frees stored blocks that consumers have received, and returns the bytes. They go first in
+    /// all queues: each has read its own copy, while a newer block may share its bodies with other
+    /// queues, and then frees nothing until all of those have written it.
+    fn evict_delivered(&self, cells: &[(usize, Arc<QueueCell>)], wanted: usize) -> usize {
+        let mut freed = 0;
+        for (_, cell) in cells {
+            if freed >= wanted {
+                break;
+            }
+            let mut queue = cell.queue.lock();
+            if !cell.replica.may_checkpoint() {
+                continue;
+            }
+            let bytes = queue.evict_delivered(wanted - freed);
+            if bytes > 0 {
+                self.state.queues().usage().note_changed(cell);
+            }
+            freed += bytes;
+        }
+        self.memory.note_freed(freed);
+        freed
     }
 
     /// Frees the stored blocks of a queue that is unavailable, or that cannot page out because its

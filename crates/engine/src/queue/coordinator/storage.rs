@@ -225,6 +225,16 @@ impl Queue {
         pager.page_out(wanted)
     }
 
+    /// Frees about `wanted` bytes of stored blocks whose messages only wait for their settlement,
+    /// and returns the bytes freed. It writes nothing.
+    #[doc(hidden)]
+    pub fn evict_delivered(&mut self, wanted: usize) -> usize {
+        if self.counts().unacked == 0 {
+            return 0;
+        }
+        self.delivery.pager(&mut self.log).evict_delivered(wanted)
+    }
+
     /// Frees about `wanted` bytes of stored blocks, and returns the bytes freed. It needs no
     /// checkpoint, which could wait for followers. A queue that cannot deliver keeps no head.
     pub fn evict_stored(&mut self, wanted: usize) -> usize {

@@ -113,6 +113,24 @@ impl Pager<'_> {
         freed
     }
 
+    /// Does the work of [`Queue::evict_delivered`].
+    pub(in crate::queue) fn evict_delivered(&mut self, wanted: usize) -> usize {
+        let mut freed = 0;
+        for at in 0..self.checkpointer.messages.len() {
+            for first in self.checkpointer.messages[at].stored_outstanding_slots() {
+                if freed >= wanted {
+                    return freed;
+                }
+                if !self.is_assigned((at, first))
+                    && let Some((bytes, true)) = self.evict(at, first)
+                {
+                    freed += bytes;
+                }
+            }
+        }
+        freed
+    }
+
     /// Evicts the blocks that waited for checkpoint `number`, which group commit `gcn` has written.
     pub(in crate::queue) fn note_stored(&mut self, number: u64, gcn: u64) {
         let pinned = self.pinned();

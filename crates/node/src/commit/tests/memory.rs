@@ -8,7 +8,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::{EntryTimes, LogCommand, StateMachine};
 use leveret_engine::queue::storage::ops::LogMode;
 use leveret_engine::settings::QueueSettings;
-use leveret_engine::{Body, Effects, NewRecord, PublishBatch, Settlement, Table};
+use leveret_engine::{Body, Effects, NewRecord, PublishBatch, Queue, Settlement, Table};
 use leveret_frontend::memory::{Admission, MemoryLimits, MemoryUse};
 use leveret_store::MessageStore;
 
@@ -157,6 +157,31 @@ fn body_that_several_records_hold_is_replayed_into_one_copy() {
     let after = bench.crash();
     assert_eq!(after.node.memory().used(), 2 * BODY_BYTES);
     assert_eq!(drained(&after), published);
+}
+
+#[test]
+fn delivered_block_that_is_stored_is_evicted_before_a_shared_body_is_written() {
+    const BODY_BYTES: usize = 1 << 20;
+    let bench = Bench::new();
+    bench.fill(1, BODY_BYTES, true);
+    bench.node.limit_memory(0);
+    bench.commit();
+    let take = || {
+        let mut turn = Turn::new(NOW);
+        let get = |queue: &mut Queue, fx: &mut Effects| queue.get(NOW, fx).is_some();
+        let is_taken = bench.node.executor().with_queue(&bench.main, &mut turn, get);
+        bench.node.dispatcher().finish(&mut turn);
+        is_taken
+    };
+    assert!(!take());
+    bench.read_all();
+    assert!(take());
+    bench.publish_to_both(&vec![7; BODY_BYTES].into());
+    bench.commit();
+    bench.node.limit_memory(BODY_BYTES * 3 / 2);
+    bench.commit();
+    assert_eq!(bench.store.figures().chunks, 1);
+    assert_eq!(bench.main.queue.lock().block_memory() / BODY_BYTES, 1);
 }
 
 #[test]

@@ -341,6 +341,20 @@ impl Level {
         Some((freed, true))
     }
 
+    /// Returns the first positions of the stored blocks in memory that have neither ready nor
+    /// parked messages, and that no rewrite waits for.
+    pub(in crate::queue) fn stored_outstanding_slots(&self) -> Vec<u64> {
+        let is_stored = |slot: &&Slot| slot.block.is_some() && slot.stored_gcn().is_some();
+        let is_unused = |slot: &&Slot| {
+            let positions = slot.positions();
+            !slot.is_fetched()
+                && !self.has_parked(&positions)
+                && self.first_ready(positions).is_none()
+        };
+        let handed_out = self.warm_slots().take_while(|slot| slot.end() <= self.read);
+        handed_out.filter(is_stored).filter(is_unused).map(Slot::first).collect()
+    }
+
     /// Returns the slot that is waiting for this chunk to load.
     pub(in crate::queue) fn waits_for(&self, id: ChunkId) -> Option<&Slot> {
         let slot = self.slot(id.first.index())?;
