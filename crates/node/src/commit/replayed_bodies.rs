@@ -12,12 +12,12 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
 
-/// The large bodies of one scan of the store.
+/// The shared bodies of one scan of the store.
 #[derive(Default)]
 pub(super) struct ReplayedBodies {
-    /// Those of the current record, by their address and length, so that each is hashed once.
+    /// Those of the current record, by their address and length, so that each is handled once.
     by_address: RefCell<BTreeMap<(*const u8, usize), Decoded>>,
-    /// Those that a queue may still have, by the hash of their content.
+    /// The large ones that a queue may still have, by the hash of their content.
     by_content: RefCell<BTreeMap<u64, Weak<Bytes>>>,
 }
 
@@ -30,12 +30,14 @@ struct Decoded {
 impl ReplayedBodies {
     /// Returns the same bytes. If they are large, they count in `memory`, once for all equal ones.
     pub(super) fn share(&self, body: Bytes, memory: &Arc<MemoryBudget>) -> Bytes {
-        if body.len() <= UNCOUNTED_BYTES_MAX {
-            return body;
-        }
         let mut by_address = self.by_address.borrow_mut();
         let decoded = by_address.entry((body.as_ptr(), body.len())).or_insert_with(|| {
-            let shared = Bytes::from_owner(SharedBody(self.find_or_add(&body, memory)));
+            let shared = if body.len() <= UNCOUNTED_BYTES_MAX {
+                // As a slice, it could keep a repeated copy of a large body in memory.
+                Bytes::copy_from_slice(&body)
+            } else {
+                Bytes::from_owner(SharedBody(self.find_or_add(&body, memory)))
+            };
             Decoded { _original: body, shared }
         });
         decoded.shared.clone()
