@@ -202,7 +202,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Serves a paging request, starting with the queues that use the most memory.
+    /// Serves a paging request: from delivered blocks, then from the queues with the most memory.
     fn page_out(
         &self,
         batch: &mut Batch,
@@ -210,11 +210,13 @@ impl Checkpointer {
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
         let mut wanted = self.state.journal().take_paging();
+        if wanted > 0 {
+            wanted = wanted.saturating_sub(self.evict_delivered(wanted));
+        }
         if wanted == 0 {
             return Ok(());
         }
         let cells = self.paging_candidates();
-        wanted = wanted.saturating_sub(self.evict_delivered(&cells, wanted));
         let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
         let spared = if self.memory.are_chunks_awaited() { 0 } else { self.memory.limit() / 2 };
         let mut short_excess = short.sum::<usize>().saturating_sub(spared);
@@ -263,12 +265,12 @@ impl Checkpointer {
         cells
     }
 
-    /// Frees stored blocks that consumers have received, and returns the bytes. They go first in
-    /// all queues: each has read its own copy, while a newer block may share its bodies with other
-    /// queues, and then frees nothing until all of those have written it.
-    fn evict_delivered(&self, cells: &[(usize, Arc<QueueCell>)], wanted: usize) -> usize {
+    /// Frees the blocks that were read from disk and delivered, and returns the bytes. Each is a
+    /// queue's own copy, while a newer block may share its bodies with other queues, and then frees
+    /// nothing until all of those have written it.
+    fn evict_delivered(&self, wanted: usize) -> usize {
         let mut freed = 0;
-        for (_, cell) in cells {
+        for cell in &self.state.queues().all() {
             if freed >= wanted {
                 break;
             }

@@ -225,8 +225,8 @@ impl Queue {
         pager.page_out(wanted)
     }
 
-    /// Frees about `wanted` bytes of stored blocks whose messages only wait for their settlement,
-    /// and returns the bytes freed. It writes nothing.
+    /// Frees about `wanted` bytes of blocks that were read from disk and delivered, and returns the
+    /// bytes freed. It writes nothing. A block that is needed after all is read again.
     #[doc(hidden)]
     pub fn evict_delivered(&mut self, wanted: usize) -> usize {
         if self.counts().unacked == 0 {

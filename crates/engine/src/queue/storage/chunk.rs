@@ -56,6 +56,8 @@ pub(in crate::queue) struct ChunkRef {
     pub(super) as_transient: bool,
     /// Whether a load has been requested.
     pub(in crate::queue) loading: bool,
+    /// Whether the block has been read back, after which no other queue shares its bodies.
+    pub(super) was_loaded: bool,
     /// Whether to evict the block once the chunk is stored.
     pub(super) leaving: bool,
     /// Whether the chunk cannot be read, so that the block must not be evicted.
@@ -201,6 +203,7 @@ impl Slot {
             transient,
             as_transient,
             loading: false,
+            was_loaded: false,
             leaving: false,
             is_damaged: false,
             usage: ChunkUsage::new(stored as u64, self.live),
@@ -267,6 +270,7 @@ impl Slot {
         self.block = Some(Arc::new(self.decode(priority, data)?));
         if let Some(chunk_ref) = &mut self.chunk_ref {
             chunk_ref.loading = false;
+            chunk_ref.was_loaded = true;
             chunk_ref.nominal_bytes = 0;
             chunk_ref.usage.note_loaded(data.len() as u64);
         }

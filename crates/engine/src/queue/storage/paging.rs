@@ -1,5 +1,5 @@
-//! Pages blocks out to disk and back in. Blocks furthest from delivery are evicted first, and
-//! chunks near the head are read ahead.
+//! Pages blocks out to disk and back in. Blocks that were read back and delivered are evicted
+//! first, then those furthest from delivery. Chunks near the head are read ahead.
 //!
 //! *Invariant:* messages that are assigned to a consumer and not yet taken are in memory.
 
@@ -117,7 +117,7 @@ impl Pager<'_> {
     pub(in crate::queue) fn evict_delivered(&mut self, wanted: usize) -> usize {
         let mut freed = 0;
         for at in 0..self.checkpointer.messages.len() {
-            for first in self.checkpointer.messages[at].stored_outstanding_slots() {
+            for first in self.checkpointer.messages[at].loaded_outstanding_slots() {
                 if freed >= wanted {
                     return freed;
                 }

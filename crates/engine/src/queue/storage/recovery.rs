@@ -398,6 +398,7 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             transient: Box::default(),
             as_transient: meta.flags & ChunkMeta::TRANSIENT != 0,
             loading: false,
+            was_loaded: false,
             leaving: false,
             is_damaged: false,
             // The descriptor counts only bodies, so assume at least a typical chunk.

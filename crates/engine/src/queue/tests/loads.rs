@@ -97,6 +97,7 @@ impl Harness {
                 self.next += n;
             }
             Step::PageOut(bytes) => {
+                self.queue.evict_delivered(*bytes);
                 let checkpoint = self.queue.page_out(*bytes).checkpoint;
                 checkpoint.into_iter().for_each(|checkpoint| self.disk.checkpoint(checkpoint));
             }

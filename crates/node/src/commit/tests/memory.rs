@@ -149,14 +149,17 @@ fn replayed_body_counts_once_until_it_is_paged_out() {
 fn body_that_several_records_hold_is_replayed_into_one_copy() {
     const BODY_BYTES: usize = 1 << 20;
     let bench = Bench::new();
-    let published = [0, 1, 0, 0, 1];
-    for number in published {
-        bench.publish_to_both(&bodies(number..number + 1, BODY_BYTES).next().unwrap().into());
+    let published = [0, 1, 0, 0, 1].map(|last| [vec![7; BODY_BYTES - 1], vec![last]].concat());
+    for body in &published {
+        bench.publish_to_both(&body.clone().into());
         bench.commit();
     }
     let after = bench.crash();
     assert_eq!(after.node.memory().used(), 2 * BODY_BYTES);
-    assert_eq!(drained(&after), published);
+    for cell in [&after.main, &after.dead] {
+        let received = std::iter::from_fn(|| after.get_from(cell, Settlement::Ack));
+        assert!(received.eq(published.clone()));
+    }
 }
 
 #[test]
@@ -176,12 +179,13 @@ fn delivered_block_that_is_stored_is_evicted_before_a_shared_body_is_written() {
     assert!(!take());
     bench.read_all();
     assert!(take());
-    bench.publish_to_both(&vec![7; BODY_BYTES].into());
+    // More blocks than a queue keeps at its head, so that the newest would be written.
+    (0..6).for_each(|n| bench.publish_to_both(&vec![n; BODY_BYTES / 2].into()));
     bench.commit();
-    bench.node.limit_memory(BODY_BYTES * 3 / 2);
+    bench.node.limit_memory(BODY_BYTES * 15 / 4);
     bench.commit();
     assert_eq!(bench.store.figures().chunks, 1);
-    assert_eq!(bench.main.queue.lock().block_memory() / BODY_BYTES, 1);
+    assert_eq!(bench.main.queue.lock().block_memory() / BODY_BYTES, 3);
 }
 
 #[test]

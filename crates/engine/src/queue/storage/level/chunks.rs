@@ -341,10 +341,12 @@ impl Level {
         Some((freed, true))
     }
 
-    /// Returns the first positions of the stored blocks in memory that have neither ready nor
+    /// Returns the first positions of the blocks that were read from disk, have neither ready nor
     /// parked messages, and that no rewrite waits for.
-    pub(in crate::queue) fn stored_outstanding_slots(&self) -> Vec<u64> {
-        let is_stored = |slot: &&Slot| slot.block.is_some() && slot.stored_gcn().is_some();
+    pub(in crate::queue) fn loaded_outstanding_slots(&self) -> Vec<u64> {
+        let is_loaded = |slot: &&Slot| {
+            slot.block.is_some() && slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.was_loaded)
+        };
         let is_unused = |slot: &&Slot| {
             let positions = slot.positions();
             !slot.is_fetched()
@@ -352,7 +354,7 @@ impl Level {
                 && self.first_ready(positions).is_none()
         };
         let handed_out = self.warm_slots().take_while(|slot| slot.end() <= self.read);
-        handed_out.filter(is_stored).filter(is_unused).map(Slot::first).collect()
+        handed_out.filter(is_loaded).filter(is_unused).map(Slot::first).collect()
     }
 
     /// Returns the slot that is waiting for this chunk to load.

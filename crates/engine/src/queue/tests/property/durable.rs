@@ -79,6 +79,7 @@ impl Harness {
                 self.disk.checkpoint(checkpoint);
             }
             Step::PageOut(bytes) => {
+                self.queue.evict_delivered(*bytes);
                 if let Some(checkpoint) = self.queue.page_out(*bytes).checkpoint {
                     self.disk.checkpoint(checkpoint);
                 }
