@@ -434,6 +434,11 @@ fn pipelined_declares_are_refused_in_time_and_their_queues_can_be_scraped() {
         let queue = format!("q{n}").as_str().into();
         clients[n % 20].send(1, queue::Declare { queue, ..declare.clone() });
     }
+    // A client that is served early can get all its queues before the memory is full.
+    eventually("the memory is full", TIMEOUT, || {
+        broker.log().contains("refusing new queues and bindings").then_some(())
+    });
+    clients[0].send(1, queue::Declare { queue: "last".into(), ..declare });
     assert!(clients[0].closed().text.contains("too close to its memory limit"));
     std::thread::scope(|scope| {
         for _ in 0..2 {
