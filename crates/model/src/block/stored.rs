@@ -53,7 +53,7 @@ impl Block {
 
     /// Replaces each shared body by the result of `wrap`, which must have the same contents.
     #[doc(hidden)]
-    pub fn wrap_bodies(&mut self, wrap: impl Fn(bytes::Bytes) -> bytes::Bytes) {
+    pub fn wrap_bodies(&mut self, mut wrap: impl FnMut(bytes::Bytes) -> bytes::Bytes) {
         for body in &mut self.bodies {
             *body = wrap(std::mem::take(body));
         }

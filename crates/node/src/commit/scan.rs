@@ -200,7 +200,7 @@ impl StoredQueue {
     fn replay(
         &mut self,
         record: &mut CommitRecordReader<'_>,
-        bodies: &ReplayedBodies,
+        bodies: &mut ReplayedBodies,
         at: usize,
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
@@ -302,15 +302,18 @@ pub(super) fn scan_store(
             stored.recovery.add_chunk(id, &meta);
         })?;
     }
-    let bodies = ReplayedBodies::default();
-    store.records(
-        &mut |gcn, record| match replay_record(gcn, record, &bodies, &mut scan.queues) {
-            Ok(queues) => each_record(gcn, record.len() as u64, queues),
-            Err(what) => {
-                failed.get_or_insert(RecoveryError::Record { gcn, what });
-            }
-        },
-    )?;
+    let mut bodies = ReplayedBodies::default();
+    store.records(&mut |gcn, record| match replay_record(
+        gcn,
+        record,
+        &mut bodies,
+        &mut scan.queues,
+    ) {
+        Ok(queues) => each_record(gcn, record.len() as u64, queues),
+        Err(what) => {
+            failed.get_or_insert(RecoveryError::Record { gcn, what });
+        }
+    })?;
     failed.map_or(Ok(scan), Err)
 }
 
@@ -318,7 +321,7 @@ pub(super) fn scan_store(
 fn replay_record(
     gcn: Gcn,
     record: &[u8],
-    bodies: &ReplayedBodies,
+    bodies: &mut ReplayedBodies,
     queues: &mut IdMap<Slot, StoredQueue>,
 ) -> Result<Vec<Ops>, String> {
     let mut all = Vec::new();

@@ -17,7 +17,7 @@ pub(super) fn shareable(bytes: &Arc<[u8]>) -> Option<Bytes> {
 }
 
 /// Replaces each shared body of a newly decoded op by the result of `wrap`.
-pub(crate) fn wrap_bodies(op: &mut QueueOp, wrap: impl Fn(Bytes) -> Bytes) {
+pub(crate) fn wrap_bodies(op: &mut QueueOp, wrap: impl FnMut(Bytes) -> Bytes) {
     if let QueueOp::Publish { block, .. } | QueueOp::Refuse { block, .. } = op {
         Arc::make_mut(block).wrap_bodies(wrap);
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, with_guard};
 use leveret_protocol_mqtt::{DiskPayload, PayloadDisk};
 use parking_lot::Mutex;
 use tracing::{error, warn};
@@ -126,7 +126,7 @@ impl DiskPayload for Written {
             }
         });
         *in_use = Arc::downgrade(&copy);
-        Bytes::from_owner(SharedCopy(copy))
+        with_guard(Bytes::clone(&copy), copy)
     }
 }
 
@@ -150,14 +150,6 @@ fn free_space(file: &File, offset: u64, size: usize) {
 
 #[cfg(not(target_os = "linux"))]
 fn free_space(_file: &File, _offset: u64, _size: usize) {}
-
-struct SharedCopy(Arc<Bytes>);
-
-impl AsRef<[u8]> for SharedCopy {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
 
 #[cfg(test)]
 mod tests {
