@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::limits::Limits;
+use leveret_engine::Queue;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::{Batch, ChunkData, ChunkPut, Slot, StoreError};
 use parking_lot::{Mutex, MutexGuard};
@@ -274,15 +275,7 @@ impl Checkpointer {
             if freed >= wanted {
                 break;
             }
-            let mut queue = cell.queue.lock();
-            if !cell.replica.may_checkpoint() {
-                continue;
-            }
-            let bytes = queue.evict_delivered(wanted - freed);
-            if bytes > 0 {
-                self.state.queues().usage().note_changed(cell);
-            }
-            freed += bytes;
+            freed += self.evict(cell, |queue| queue.evict_delivered(wanted - freed));
         }
         self.memory.note_freed(freed);
         freed
@@ -292,12 +285,19 @@ impl Checkpointer {
     /// last checkpoint is pending. Returns the bytes.
     fn evict_without_checkpoint(&self, cell: &Arc<QueueCell>, wanted: usize) -> usize {
         let is_pending = self.pending.contains(cell);
+        self.evict(cell, |queue| {
+            let is_unavailable = queue.is_leader() && !queue.is_delivery_enabled();
+            if is_pending || is_unavailable { queue.evict_stored(wanted) } else { 0 }
+        })
+    }
+
+    /// Lets `free` drop blocks of a queue whose replica allows that. Returns its result, in bytes.
+    fn evict(&self, cell: &Arc<QueueCell>, free: impl FnOnce(&mut Queue) -> usize) -> usize {
         let mut queue = cell.queue.lock();
-        let is_unavailable = queue.is_leader() && !queue.is_delivery_enabled();
-        if !(is_pending || is_unavailable) || !cell.replica.may_checkpoint() {
+        if !cell.replica.may_checkpoint() {
             return 0;
         }
-        let freed = queue.evict_stored(wanted);
+        let freed = free(&mut queue);
         if freed > 0 {
             self.state.queues().usage().note_changed(cell);
         }
