@@ -6,6 +6,7 @@
 mod connections;
 mod held;
 mod histories;
+mod large_headers;
 mod links;
 mod load;
 mod mix;

@@ -23,6 +23,7 @@ use leveret_model::{
 };
 
 use crate::environment::{Environment, NodeProcess};
+use crate::publisher::fan_out::FanOut;
 
 pub use call::{Answer, Call, Counts, Declared};
 pub use event::{Event, Unstored, UnstoredCause};
@@ -97,6 +98,20 @@ pub trait Broker: ReleasedMethods {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     );
+
+    /// Takes over a message whose copies exceed a turn, to make them in steps as the node has room.
+    /// Returns `false` if the caller is to publish it instead.
+    #[doc(hidden)]
+    fn defer_fan_out(&mut self, _fan_out: FanOut<'_>) -> bool {
+        false
+    }
+
+    /// Returns whether such a message has yet to reach some queues. Buffered input should wait,
+    /// because the node makes all its copies at once before anything that must follow it.
+    #[doc(hidden)]
+    fn has_deferred_fan_out(&self) -> bool {
+        false
+    }
 
     /// Gives the messages that are published from now on these extension sections. A protocol may
     /// create sections only from feature level 2 on. The arrival time is left out.

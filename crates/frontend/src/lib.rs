@@ -144,6 +144,8 @@ pub use protocol::Container;
 pub use publisher::TopicKeys;
 #[doc(hidden)]
 pub use publisher::commit::{Commit, CommitHooks};
+#[doc(hidden)]
+pub use publisher::fan_out::{FanOut, publish_copies};
 pub use publisher::message::{
     Message, PlainMessage, Put, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
 };
@@ -152,7 +154,7 @@ pub use publisher::outcomes::{PublishOutcome, RefusalReason};
 #[doc(hidden)]
 pub use publisher::reserved::permitted_headers;
 #[doc(hidden)]
-pub use publisher::route::{publish_copies, route_deferred_at};
+pub use publisher::route::route_deferred_at;
 #[doc(hidden)]
 pub use publisher::staged::{StagedMessages, StagingFailure};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
@@ -162,4 +164,6 @@ pub use stats::{ChannelStats, ExchangeIndex};
 pub use subscriber::Subscriber;
 pub use tag_runs::{Run, RunValue, TagRuns};
 pub use turn_budget::TurnBudget;
+#[doc(hidden)]
+pub use turn_budget::copied_bytes_max;
 pub use unacked::{Delivered, Unacked};

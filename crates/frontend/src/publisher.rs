@@ -6,6 +6,7 @@
 //! slow path in `publisher/route.rs`.
 
 pub(crate) mod commit;
+pub(crate) mod fan_out;
 pub(crate) mod message;
 pub(crate) mod outcomes;
 pub(crate) mod reserved;
@@ -27,6 +28,7 @@ use crate::reuse::KEPT_BYTES_MAX;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
 use crate::turn_budget::{check_fan_out, copy_bytes};
+use fan_out::FanOut;
 use message::{Message, NO_PROPERTIES, PlainMessage, Put};
 use outcomes::{Exceptions, PublishOutcome};
 
@@ -284,6 +286,7 @@ impl Publisher {
         let limit = client.budget.run_length(targets.len(), broker);
         let mut n = 0;
         let mut bytes = 0;
+        let mut property_bytes = 0;
         let mut sizes = [0; SIZE_CLASSES];
         // The bodies of a run usually have the same size, so the size class is cached.
         let mut last_size = usize::MAX;
@@ -307,6 +310,7 @@ impl Publisher {
             }
             n += 1;
             bytes += body.len() as u64;
+            property_bytes += properties.len();
             if body.len() != last_size {
                 (last_size, class) = (body.len(), size_class(body.len() as u64));
             }
@@ -321,7 +325,7 @@ impl Publisher {
             && let Some(exchange) = self.routes.counters(Some(route))
         {
             client.budget.spend(n * targets.len() as u64);
-            client.budget.spend_on_copies(targets.len(), bytes as usize, broker);
+            client.budget.spend_on_copies(targets.len(), bytes as usize + property_bytes, broker);
             stats.record_published(exchange, n);
             stats.record_routed(targets, n);
         }
@@ -386,9 +390,8 @@ impl Publisher {
             context.client.unconfirmed += 1;
             (self.key, confirms.register(context.stats.current_exchange(), targets.len()))
         });
-        for queue in targets {
-            context.broker.publish(*queue, &record, confirm);
-        }
+        let fan_out = FanOut { record: &record, queues: targets, copies: &[], confirm };
+        fan_out.publish(&mut context.client.budget, context.broker);
         Ok(())
     }
 
@@ -437,9 +440,8 @@ impl Publisher {
         if let Some(ticket) = screening.ticket {
             confirm = context.broker.track(ticket, targets.len(), confirm);
         }
-        for queue in targets {
-            context.broker.publish(*queue, record, confirm);
-        }
+        let fan_out = FanOut { record, queues: targets, copies: &[], confirm };
+        fan_out.publish(&mut context.client.budget, context.broker);
     }
 
     /// Confirms, in confirm mode, a message that the protocol has handled itself.

@@ -225,6 +225,9 @@ impl<W: Wire> Shell<W> {
         out: &mut Output,
     ) {
         self.state.client.budget.begin_turn();
+        if broker.has_deferred_fan_out() && self.has_buffered_input() {
+            self.state.client.budget.end_turn();
+        }
         let mut inbox = std::mem::take(&mut self.state.inbox);
         let was_empty = inbox.is_empty();
         if !was_empty {

@@ -92,7 +92,7 @@ impl TurnBudget {
 
     #[inline]
     fn room_for_copies(&self, broker: &impl Broker) -> usize {
-        broker.turn_bytes_max().min(COPIED_BYTES_MAX).saturating_sub(self.copied_bytes)
+        copied_bytes_max(broker).saturating_sub(self.copied_bytes)
     }
 
     #[inline]
@@ -101,8 +101,15 @@ impl TurnBudget {
     }
 }
 
-/// Refuses a message whose copies cannot fit the memory. One turn makes all of them, and the queues
-/// share only a body by reference.
+/// Returns the most bytes that fan-outs may copy in a turn.
+#[doc(hidden)]
+#[inline]
+pub fn copied_bytes_max(broker: &impl Broker) -> usize {
+    broker.turn_bytes_max().min(COPIED_BYTES_MAX)
+}
+
+/// Refuses a message whose copies cannot fit the memory. The node makes them in steps, but it has
+/// to make the rest at once if the connection fails meanwhile.
 #[inline]
 pub(crate) fn check_fan_out(
     record: &NewRecord<'_>,
@@ -114,14 +121,24 @@ pub(crate) fn check_fan_out(
     if n_queues <= 1 {
         return Ok(());
     }
-    let sections = broker.sections();
-    let mean_growth = growth(record, sections, copies) / n_queues;
-    let bytes_each = record.stored_len() + sections.as_bytes().len() + mean_growth;
+    let bytes_each = mean_copy_bytes(record, broker.sections(), n_queues, copies);
     let bytes_max = broker.environment().memory.limits().copies_max(record.persistent);
     if n_queues * bytes_each > bytes_max {
         return Err(PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max });
     }
     Ok(())
+}
+
+/// Returns the mean size of a message in `n_queues` queues, which include those of `copies`. They
+/// share a body by reference, which is left out.
+#[inline]
+pub(crate) fn mean_copy_bytes(
+    record: &NewRecord<'_>,
+    sections: Sections<'_>,
+    n_queues: usize,
+    copies: &[PlannedCopy],
+) -> usize {
+    record.stored_len() + sections.as_bytes().len() + growth(record, sections, copies) / n_queues
 }
 
 /// Returns the memory of a message in `n_queues` queues, and of the copies that rules ask for.

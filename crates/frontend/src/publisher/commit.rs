@@ -24,9 +24,10 @@ use leveret_model::{
 use smallvec::SmallVec;
 
 use super::Publisher;
+use super::fan_out::FanOut;
 use super::message::message_ttl;
 use super::outcomes::{PublishOutcome, RefusalReason};
-use super::route::{publish_copies, route_deferred_at};
+use super::route::route_deferred_at;
 use super::staged::{StagedMessages, StagedRoute};
 use crate::broker::{Broker, Report, Screening};
 use crate::client::ClientState;
@@ -312,7 +313,7 @@ impl Commit {
                 let sections = if is_admitted { sections.admitted() } else { sections.into() };
                 broker.set_sections(sections.view());
             }
-            bytes += publish_one(&stored, route, hooks, client, broker, now);
+            bytes += publish_one(&stored, route, bytes_max, hooks, client, broker, now);
             self.n_published += 1;
             if bytes >= bytes_max {
                 break;
@@ -385,10 +386,12 @@ impl Destinations {
     }
 }
 
-/// Returns the size of the message and its copies.
+/// Returns the size of the message and its copies. The node makes them in steps if they exceed
+/// `bytes_max`.
 fn publish_one<B: Broker>(
     stored: &Record<'_>,
     route: &StagedRoute,
+    bytes_max: usize,
     hooks: &mut impl CommitHooks,
     client: &mut ClientState,
     broker: &mut B,
@@ -423,10 +426,8 @@ fn publish_one<B: Broker>(
     if let Some(ticket) = screening.ticket {
         confirm = broker.track(ticket, n_queues, confirm);
     }
-    for queue in &found.queues {
-        broker.publish(*queue, &record, confirm);
-    }
-    publish_copies(broker, &record, &found.copies, confirm);
+    let fan_out = FanOut { record: &record, queues: &found.queues, copies: &found.copies, confirm };
+    fan_out.publish_within(bytes_max, &mut client.budget, broker);
     let bytes = fan_out_bytes(&record, stored.sections(), found.queues.len(), &found.copies);
     bytes.max(record.body.len())
 }

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::rules::{PlannedCopy, RuleInput};
-use leveret_model::record::sections::SectionsBuf;
 use leveret_model::topology::{RouteDependencies, Vhost};
 use leveret_model::{
-    BrokerError, ChannelKey, Exchange, NewRecord, Permission, QueueId, Record, ResourceName,
-    Routable, RouteDecision, Routed, Timestamp,
+    BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable,
+    RouteDecision, Routed, Timestamp,
 };
 use smallvec::SmallVec;
 
+use super::fan_out::FanOut;
 use super::message::{self, Message, REPLY_PREFIX};
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::{
@@ -194,10 +194,8 @@ impl Publisher {
         if let Some(ticket) = screening.ticket {
             confirm = context.broker.track(ticket, all.len(), confirm);
         }
-        for queue in targets {
-            context.broker.publish(*queue, record, confirm);
-        }
-        publish_copies(context.broker, record, copies, confirm);
+        let fan_out = FanOut { record, queues: targets, copies, confirm };
+        fan_out.publish(&mut context.client.budget, context.broker);
     }
 
     /// Enqueues a message whose only target is the internal queue of a delayed-message exchange.
@@ -416,7 +414,7 @@ fn route_levels<B: Broker, H>(
 /// ([`Screening::is_deferred`]). `stored` is the staged message and `record` the form in which it
 /// is published. Calls `on_routed` with the result, unless the exchange has been deleted.
 ///
-/// The caller must also pass the [`Routed::copies`] to [`publish_copies`].
+/// The caller must also pass the [`Routed::copies`] to [`crate::publish_copies`].
 #[doc(hidden)]
 pub fn route_deferred_at<B: Broker>(
     stored: &Record<'_>,
@@ -441,28 +439,4 @@ pub fn route_deferred_at<B: Broker>(
     }
     client.put_scratch(scratch);
     screening
-}
-
-/// Makes and publishes the copies of a message that rules ask for. Each answers `confirm`.
-#[doc(hidden)]
-pub fn publish_copies<B: Broker>(
-    broker: &mut B,
-    record: &NewRecord<'_>,
-    copies: &[PlannedCopy],
-    confirm: Option<(ChannelKey, u64)>,
-) {
-    if copies.is_empty() {
-        return;
-    }
-    let sections = SectionsBuf::from(broker.sections());
-    for planned in copies {
-        let copy = planned.make(record, sections.view());
-        if sections.view().is_admitted() {
-            broker.set_sections(copy.sections.view().admitted().view());
-        } else {
-            broker.set_sections(copy.sections.view());
-        }
-        broker.publish(planned.queue, &copy.record(record), confirm);
-    }
-    broker.set_sections(sections.view());
 }

@@ -10,6 +10,7 @@ use leveret_frontend::reuse;
 use smallvec::SmallVec;
 
 use super::confirm_sampler::ConfirmSampler;
+use super::fan_out::DeferredFanOut;
 use crate::state::{IdMap, QueueCell};
 
 /// The most bytes to preallocate for a block: enough for a full read buffer of small publishes.
@@ -127,6 +128,8 @@ pub(crate) struct Batches {
     /// The number of settles ever added.
     n_settles: u64,
     confirm_sampler: ConfirmSampler,
+    /// The message whose further copies follow in later turns.
+    pub(super) deferred: Option<Box<DeferredFanOut>>,
 }
 
 impl Batches {
@@ -212,6 +215,12 @@ impl Batches {
         self.batches.push(QueueBatch::new(cell, self.batches.len() < BLOCKS_KEPT));
         self.by_queue.insert(queue, self.batches.len() - 1);
         Some(self.batches.len() - 1)
+    }
+
+    /// Returns the memory of the deferred fan-out, in bytes.
+    #[inline]
+    pub(super) fn deferred_bytes(&self) -> usize {
+        self.deferred.as_ref().map_or(0, |fan_out| fan_out.held_bytes())
     }
 
     /// Returns the number of settles ever added.

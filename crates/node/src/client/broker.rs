@@ -27,11 +27,14 @@ use leveret_engine::{
 use leveret_frontend::contract::{Broker, Call, Event, Report, SocketFacts};
 use leveret_frontend::environment::Environment;
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
-use leveret_frontend::{Answer, ChannelException, NodeProcess, Screening};
+use leveret_frontend::{
+    Answer, ChannelException, FanOut, NodeProcess, Screening, copied_bytes_max,
+};
 use parking_lot::RwLockReadGuard;
 
 use super::ClientServices;
 use super::batch::{Batches, Push};
+use super::fan_out::DeferredFanOut;
 use super::flush::{count_acks, flush_publishes, flush_settles, source_of};
 use crate::state::{AwaitedTurn, ConnectionHandle, Turn};
 use crate::stats::Sender;
@@ -78,6 +81,51 @@ impl<'n, 's> NodeBroker<'n, 's> {
         self.batches.mark_flushed();
     }
 
+    /// Makes the next copies of the deferred fan-out.
+    pub(super) fn continue_fan_out(&mut self) {
+        self.step_fan_out(copied_bytes_max(self));
+    }
+
+    /// Makes all remaining copies of the deferred fan-out, if any, before what must follow them.
+    #[inline]
+    pub(super) fn finish_fan_out(&mut self) {
+        if self.batches.deferred.is_some() {
+            self.step_fan_out(usize::MAX);
+        }
+    }
+
+    /// Refuses the remaining copies of the deferred fan-out, for which the node has no room.
+    pub(super) fn refuse_fan_out(&mut self) {
+        let Some(fan_out) = self.batches.deferred.take() else { unreachable!("one is deferred") };
+        for queue in fan_out.remaining() {
+            self.refuse(queue, fan_out.confirm());
+        }
+    }
+
+    #[cold]
+    fn step_fan_out(&mut self, bytes_max: usize) {
+        let Some(mut fan_out) = self.batches.deferred.take() else {
+            unreachable!("one is deferred")
+        };
+        let sections = std::mem::replace(&mut self.sections, fan_out.sections().into());
+        // The body has its charge already.
+        self.last_large_body = fan_out.shared_body().cloned();
+        fan_out.step(bytes_max, |part| part.publish_at_once(self));
+        self.sections = sections;
+        if !fan_out.is_done() {
+            self.batches.deferred = Some(fan_out);
+        }
+    }
+
+    /// Keeps a message for `queue` from overtaking the deferred one.
+    #[cold]
+    fn finish_fan_out_to(&mut self, queue: QueueId) {
+        let deferred = self.batches.deferred.as_ref();
+        if deferred.is_some_and(|fan_out| fan_out.remaining().any(|other| other == queue)) {
+            self.finish_fan_out();
+        }
+    }
+
     /// Publishes a message whose body counts against the memory budget, once for all its queues.
     #[inline(never)]
     fn publish_large(
@@ -110,12 +158,16 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if self.sections.view().get(SectionKind::SEQUENCE).is_none() {
             return false;
         }
+        self.refuse(queue, confirm);
+        true
+    }
+
+    fn refuse(&mut self, queue: QueueId, confirm: Option<(ChannelKey, u64)>) {
         self.services.state.record_drop_in(queue, DropCause::Refused, 1, self.turn);
         if let Some((channel, first_tag)) = confirm {
             let refusal = Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Rejected };
             self.services.state.confirm_publisher(refusal, self.turn);
         }
-        true
     }
 
     #[inline]
@@ -268,12 +320,37 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
+        if self.batches.deferred.is_some() {
+            self.finish_fan_out_to(queue);
+        }
         match record.body {
             Body::Shared(body) if body.len() > UNCOUNTED_BYTES_MAX => {
                 self.publish_large(queue, record, body, confirm);
             }
             _ => self.add_to_batch(queue, record, confirm),
         }
+    }
+
+    #[cold]
+    fn defer_fan_out(&mut self, fan_out: FanOut<'_>) -> bool {
+        self.finish_fan_out();
+        let mut record = *fan_out.record;
+        let tracked;
+        if let Body::Shared(body) = record.body
+            && body.len() > UNCOUNTED_BYTES_MAX
+        {
+            let memory = self.services.state.memory();
+            tracked = memory.track_in(self.handle.opened_vhost(), body.clone());
+            record.body = Body::Shared(&tracked);
+        }
+        let deferred = DeferredFanOut::new(FanOut { record: &record, ..fan_out }, self.sections());
+        self.batches.deferred = Some(Box::new(deferred));
+        true
+    }
+
+    #[inline]
+    fn has_deferred_fan_out(&self) -> bool {
+        self.batches.deferred.is_some()
     }
 
     fn sections(&self) -> Sections<'_> {
@@ -317,6 +394,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
+        self.finish_fan_out();
         self.batches.settle(queue, settle, |id| self.services.state.queues().get(id));
     }
 
@@ -353,6 +431,7 @@ impl Broker for NodeBroker<'_, '_> {
         queue: QueueId,
         demand: Demand,
     ) -> Option<Result<Found, LookupError>> {
+        self.finish_fan_out();
         if !self.batches.is_flushed() {
             self.flush();
         }
@@ -375,6 +454,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn delays_close(&mut self, channel: ChannelKey) -> bool {
+        self.finish_fan_out();
         self.flush();
         let Some((_, mail)) = &mut self.turn.local else { unreachable!("a connection runs it") };
         if mail.waiting_close.is_none() && self.services.origin.publishes().holds_back(self.handle)
@@ -387,6 +467,9 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn is_in_local_log(&mut self, queue: QueueId) -> bool {
         let ClientServices { state, peers, origin, .. } = self.services;
+        if self.has_deferred_fan_out() {
+            return false;
+        }
         if peers.membership().is_none() {
             return true;
         }

@@ -1,11 +1,11 @@
-//! Runs an operator's questions and commands on the connection that has the deliveries.
+//! Runs the requests of operators and other clients on the connection that has the deliveries.
 
 use leveret_engine::Timestamp;
 use leveret_frontend::Container;
 use leveret_frontend::contract::Protocol;
 
 use super::ClientSession;
-use crate::state::Errand;
+use crate::state::{Errand, LockCall, Turn};
 
 #[cold]
 pub(super) fn run<P: Protocol>(
@@ -33,5 +33,25 @@ pub(super) fn run<P: Protocol>(
                 answer(session.protocol().container().map(Container::sessions).unwrap_or_default());
             }
         }
+    }
+}
+
+/// Renews and settles the connection's locks, for itself and for other clients.
+#[cold]
+pub(super) fn serve_lock_calls<P: Protocol>(
+    calls: Vec<LockCall>,
+    session: &mut ClientSession<P>,
+    now: Timestamp,
+) {
+    for call in calls {
+        let mut found = None;
+        session.turn(now, |connection, broker, out| {
+            connection.visit_subscribers(now, broker, out, |subscriber, cx| {
+                found = found.take().or_else(|| subscriber.serve_lock(&call.request, cx));
+            });
+        });
+        let mut turn = Turn::new(now);
+        session.services.origin.lookups().finish_lock_call(&call, found, &mut turn);
+        session.services.dispatcher.finish(&mut turn);
     }
 }

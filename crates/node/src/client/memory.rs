@@ -114,13 +114,6 @@ struct CountedOutput {
     free_at: Timestamp,
 }
 
-impl CountedOutput {
-    fn new(budget: &Arc<MemoryBudget>, now: Timestamp) -> Box<Self> {
-        let charge = budget.charge(MemoryUse::Output, 0);
-        Box::new(Self { charge, unread: 0, free_at: now.plus(BUFFER_KEPT_MS) })
-    }
-}
-
 /// Returns the output size at which a connection takes no further deliveries.
 #[inline]
 pub(super) fn output_high(budget: &MemoryBudget) -> usize {
@@ -270,7 +263,7 @@ impl ConnectionMemory {
     }
 
     /// Counts the output, and frees the memory that it has kept long enough. A fixed buffer counts
-    /// only after [`Self::begin_counting_output`], because the next write usually empties it.
+    /// only after [`Self::count_output`], because the next write usually empties it.
     #[inline]
     pub(super) fn note_output(
         &mut self,
@@ -284,18 +277,17 @@ impl ConnectionMemory {
         self.count_output(budget, out, now)
     }
 
-    /// Has output of any size counted until it is written.
-    pub(super) fn begin_counting_output(&mut self, budget: &Arc<MemoryBudget>, now: Timestamp) {
-        self.output.get_or_insert_with(|| CountedOutput::new(budget, now));
-    }
-
-    fn count_output(
+    /// Like [`Self::note_output`], but counts output of any size until it is written.
+    pub(super) fn count_output(
         &mut self,
         budget: &Arc<MemoryBudget>,
         out: &mut Output,
         now: Timestamp,
     ) -> Result<(), MemoryError> {
-        let counted = self.output.get_or_insert_with(|| CountedOutput::new(budget, now));
+        let counted = self.output.get_or_insert_with(|| {
+            let charge = budget.charge(MemoryUse::Output, 0);
+            Box::new(CountedOutput { charge, unread: 0, free_at: now.plus(BUFFER_KEPT_MS) })
+        });
         if now >= counted.free_at || budget.has_much_unread_output() {
             counted.free_at = now.plus(BUFFER_KEPT_MS);
             out.free_buffer();

@@ -12,13 +12,12 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::contract::{Broker as _, Event, Protocol};
-use leveret_frontend::{
-    Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Output, Put, Watchers,
-};
+use leveret_frontend::{Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Output, Put};
 
 use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::catch_up::{CatchUp, Idle};
+use super::delivery_settings::DeliverySettings;
 use super::gate::PublishGate;
 use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
@@ -35,7 +34,7 @@ const CLOSE_POLL_MS: u64 = 20;
 
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
-    services: Arc<ClientServices>,
+    pub(super) services: Arc<ClientServices>,
     connection: P,
     handle: Arc<ConnectionHandle>,
     batches: Batches,
@@ -43,8 +42,7 @@ pub struct ClientSession<P> {
     ready: ReadyConsumers,
     leased: LeasedDeliveries,
     mail: Mail,
-    /// A settings version, and whether the vhost's firehose was enabled at that version.
-    traced: (u64, bool),
+    delivery_settings: DeliverySettings,
     /// The time of the session's last activity.
     now: Timestamp,
     pause: Pause,
@@ -77,7 +75,7 @@ impl<P: Protocol> ClientSession<P> {
             ready: ReadyConsumers::default(),
             leased: LeasedDeliveries::default(),
             mail: Mail::default(),
-            traced: (0, false),
+            delivery_settings: DeliverySettings::default(),
             now: Timestamp(0),
             pause: Pause::default(),
             held_close: HeldClose::default(),
@@ -173,8 +171,13 @@ impl<P: Protocol> ClientSession<P> {
     /// Like [`Self::note_output`], for output of any size that could not be written.
     #[doc(hidden)]
     pub fn note_unwritten(&mut self, now: Timestamp) {
-        self.memory.begin_counting_output(self.services.state.memory(), now);
-        self.note_output(now);
+        if !self.out.holds_memory() {
+            return self.note_output(now);
+        }
+        let budget = self.services.state.memory();
+        if let Err(error) = self.memory.count_output(budget, &mut self.out, now) {
+            self.close_for_memory(error, now);
+        }
     }
 
     #[inline]
@@ -312,7 +315,7 @@ impl<P: Protocol> ClientSession<P> {
             errands::run(std::mem::take(&mut self.mail.errands), self, now);
         }
         if !self.mail.lock_calls.is_empty() {
-            self.serve_lock_calls(now);
+            errands::serve_lock_calls(std::mem::take(&mut self.mail.lock_calls), self, now);
         }
         if self.silence.end().is_some() && !(self.out.is_empty() && self.connection.wants_read()) {
             self.silence.extend(now);
@@ -333,7 +336,12 @@ impl<P: Protocol> ClientSession<P> {
         if self.delays_close(now) {
             let closes = events.extract_if(.., |event| matches!(event, Event::Close { .. }));
             closes.for_each(|close| self.held_close.hold(close));
-        } else if self.services.state.connections().is_shutting_down() {
+            return self.handle_events(events, now);
+        }
+        if self.batches.deferred.is_some() {
+            self.turn(now, |_, broker, _| broker.refuse_fan_out());
+        }
+        if self.services.state.connections().is_shutting_down() {
             self.silence.start_if_idle(&mut self.connection, now);
         }
         self.handle_events(events, now);
@@ -341,15 +349,15 @@ impl<P: Protocol> ClientSession<P> {
 
     fn delays_close(&self, now: Timestamp) -> bool {
         self.held_close.must_wait(now)
-            && self.connection.has_buffered_input()
+            && (self.connection.has_buffered_input() || self.batches.deferred.is_some())
             && self.services.state.is_current(now)
     }
 
-    /// Returns whether a commit or a batch continues once the node has room.
+    /// Returns whether a commit, a batch or a fan-out continues once the node has room.
     #[doc(hidden)]
     #[inline]
     pub fn awaits_turn(&self) -> bool {
-        !self.local.awaiting_turn.is_empty()
+        !self.local.awaiting_turn.is_empty() || self.batches.deferred.is_some()
     }
 
     /// Returns whether publishes wait for room on any node. That time does not count for a close.
@@ -375,7 +383,7 @@ impl<P: Protocol> ClientSession<P> {
         !self.pause.is_over(now) || self.handle.unconfirmed.is_full()
     }
 
-    /// Returns whether a commit or a batch waits for nothing but the gate.
+    /// Returns whether such publishes wait for nothing but the gate.
     fn can_continue(&self, now: Timestamp) -> bool {
         self.awaits_turn() && self.may_publish(now) && !self.memory.is_commit_waiting()
     }
@@ -384,29 +392,40 @@ impl<P: Protocol> ClientSession<P> {
         !self.is_throttled(now) && self.services.state.is_current(now)
     }
 
-    /// Gives the next commit or batch its turn, if the node has room.
+    /// Gives the fan-out, or else the next commit or batch, its turn if the node has room.
     #[cold]
     fn continue_publishing(&mut self, now: Timestamp, waker: &Waker) {
-        let state = &self.services.state;
-        let AwaitedTurn { channel, huge_bytes } = self.local.awaiting_turn[0];
         if !self.may_publish(now) {
             // It keeps no place in line that it could not use.
             return self.memory.release_commit();
         }
-        if self.is_gate_closed() || state.letter_throttle().is_disk_exhausted() {
+        if self.is_gate_closed() || self.services.state.letter_throttle().is_disk_exhausted() {
             self.pause.begin_at_gate(self.handle.id, now);
-        } else if huge_bytes == 0
-            || state.connections().is_shutting_down()
-            || self.memory.reserve_commit(state.memory(), huge_bytes, &self.handle, waker)
-        {
-            self.local.awaiting_turn.pop_front();
-            self.held_close.note_progress(now);
-            state.connections().note_continued();
+        } else if self.batches.deferred.is_some() {
+            self.note_continued(now);
+            self.turn(now, |_, broker, _| broker.continue_fan_out());
+        } else if let Some(channel) = self.take_awaited_turn(waker) {
+            self.note_continued(now);
             self.handle_events(vec![Event::next_turn(channel)], now);
         } else {
             return;
         }
         self.memory.release_commit();
+    }
+
+    /// Returns the channel whose turn it is, unless its huge body has to wait.
+    fn take_awaited_turn(&mut self, waker: &Waker) -> Option<ChannelKey> {
+        let state = &self.services.state;
+        let AwaitedTurn { channel, huge_bytes } = self.local.awaiting_turn[0];
+        let has_room = huge_bytes == 0
+            || state.connections().is_shutting_down()
+            || self.memory.reserve_commit(state.memory(), huge_bytes, &self.handle, waker);
+        self.local.awaiting_turn.pop_front_if(|_| has_room).map(|_| channel)
+    }
+
+    fn note_continued(&mut self, now: Timestamp) {
+        self.held_close.note_progress(now);
+        self.services.state.connections().note_continued();
     }
 
     #[inline]
@@ -424,22 +443,6 @@ impl<P: Protocol> ClientSession<P> {
         self.now = now;
         self.pause.begin_at_gate(self.handle.id, now);
         true
-    }
-
-    /// Renews and settles the connection's locks, for itself and for other clients.
-    #[cold]
-    fn serve_lock_calls(&mut self, now: Timestamp) {
-        for call in std::mem::take(&mut self.mail.lock_calls) {
-            let mut found = None;
-            self.turn(now, |connection, broker, out| {
-                connection.visit_subscribers(now, broker, out, |subscriber, cx| {
-                    found = found.take().or_else(|| subscriber.serve_lock(&call.request, cx));
-                });
-            });
-            let mut turn = Turn::new(now);
-            self.services.origin.lookups().finish_lock_call(&call, found, &mut turn);
-            self.services.dispatcher.finish(&mut turn);
-        }
     }
 
     /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
@@ -576,7 +579,8 @@ impl<P: Protocol> ClientSession<P> {
 
     fn can_resume_input(&self) -> bool {
         // With a wide fan-out, the messages of one read can fill the memory.
-        let is_throttled = || !self.pause.is_over(self.now) && self.connection.has_buffered_input();
+        let must_wait = || !self.pause.is_over(self.now) || self.batches.deferred.is_some();
+        let is_throttled = || must_wait() && self.connection.has_buffered_input();
         self.connection.has_deferred_input()
             && !self.out.has_too_many_responses()
             && !is_throttled()
@@ -630,9 +634,12 @@ impl<P: Protocol> ClientSession<P> {
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
         self.handle_events(events, now);
-        self.turn(now, |connection, broker, _| connection.closed(now, broker));
+        self.turn(now, |connection, broker, _| {
+            connection.closed(now, broker);
+            broker.finish_fan_out();
+        });
         self.services.origin.requests().forget_requests_of(&self.handle);
-        self.serve_lock_calls(now);
+        errands::serve_lock_calls(std::mem::take(&mut self.mail.lock_calls), self, now);
         // Requeue the messages of `basic.get` responses that arrived meanwhile.
         let mut events = self.handle.mailbox.close();
         events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
@@ -676,7 +683,7 @@ impl<P: Protocol> ClientSession<P> {
             self.handle_events(events, now);
         }
         self.connection.batch_end(&mut self.out);
-        let held_bytes = self.connection.held_input_bytes();
+        let held_bytes = self.connection.held_input_bytes() + self.batches.deferred_bytes();
         self.memory.note_held(self.services.state.memory(), held_bytes, &self.handle, now);
         if self.services.peers.membership().is_some() {
             let messages = self.connection.counters().messages;
@@ -748,9 +755,7 @@ impl<P: Protocol> ClientSession<P> {
             return;
         }
         self.connection.set_delivery_time(now);
-        self.refresh_settings();
-        let watchers =
-            Watchers { firehose: self.traced.1, traces: self.services.stats.spans().sampler() };
+        let watchers = self.delivery_settings.refresh(&mut self.connection, &self.services);
         let mut tapped = Vec::new();
         let start = self.out.total();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
@@ -783,16 +788,6 @@ impl<P: Protocol> ClientSession<P> {
         self.refresh_due = self.handle.refresh(&mut self.connection, sent, now, |before, after| {
             services.stats.publishers().add_connection(before, after, now);
         });
-    }
-
-    /// Reads the settings that deliveries depend on, if a vhost or a queue may have changed.
-    fn refresh_settings(&mut self) {
-        let version = self.services.state.settings_version();
-        if self.traced.0 != version {
-            let topology = self.services.state.topology().read();
-            self.traced = (version, self.connection.is_traced(&topology));
-            self.connection.refresh_settings(&topology);
-        }
     }
 }
 

@@ -210,8 +210,7 @@ fn unwritten_output_of_any_size_counts_until_it_is_written() {
     let mut memory = ConnectionMemory::default();
     let mut out = Output::new();
     out.buf().resize(1, 0);
-    memory.begin_counting_output(&budget, Timestamp(0));
-    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
+    assert_eq!(memory.count_output(&budget, &mut out, Timestamp(0)), Ok(()));
     assert!(budget.used_for(MemoryUse::Output) > 0);
     assert_eq!(memory.note_output(&budget, &mut out, Timestamp(1)), Ok(()));
     assert!(budget.used_for(MemoryUse::Output) > 0);

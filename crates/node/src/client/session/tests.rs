@@ -1,6 +1,7 @@
 //! Tests flow control between a session and a client that reads its output late or never.
 
 mod commits;
+mod fan_outs;
 
 use bytes::Bytes;
 use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId, Table};

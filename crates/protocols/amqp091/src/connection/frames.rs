@@ -380,9 +380,10 @@ impl Connection {
                     self.deferred.push(number);
                 }
             } else {
-                if self.shared.client.budget.remaining() == 0
-                    && frame.kind == FrameKind::METHOD
-                    && method_id(frame.payload) == Some(BASIC_PUBLISH)
+                let publish_must_wait = self.shared.client.budget.remaining() == 0
+                    && method_id(frame.payload) == Some(BASIC_PUBLISH);
+                if frame.kind == FrameKind::METHOD
+                    && (publish_must_wait || broker.has_deferred_fan_out())
                     && let Some(channel) = self.channels.get_mut(number)
                 {
                     channel.await_turn(broker);

@@ -129,6 +129,9 @@ impl InternalSession {
                 return Some(Err(AdminError { code: error.code.0, text: error.text.clone() }));
             }
             if !can_receive(&self.session) {
+                if self.session.has_work() {
+                    waker.wake_by_ref();
+                }
                 return None;
             }
         }

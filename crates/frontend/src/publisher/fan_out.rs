@@ -1,0 +1,92 @@
+//! Passes a routed message to all its queues. Hot path.
+
+use leveret_model::exchange::rules::PlannedCopy;
+use leveret_model::record::sections::{Sections, SectionsBuf};
+use leveret_model::{ChannelKey, NewRecord, QueueId};
+
+use crate::broker::Broker;
+use crate::turn_budget::{TurnBudget, copied_bytes_max, mean_copy_bytes};
+
+/// A routed message and its destinations.
+#[derive(Clone, Copy, Debug)]
+pub struct FanOut<'a> {
+    /// The message. Its sections are those of [`Broker::sections`].
+    pub record: &'a NewRecord<'a>,
+    /// The queues that get it unchanged.
+    pub queues: &'a [QueueId],
+    /// The copies that the rules of topics ask for.
+    pub copies: &'a [PlannedCopy],
+    /// The confirm that each queue and copy answers.
+    pub confirm: Option<(ChannelKey, u64)>,
+}
+
+impl FanOut<'_> {
+    /// Publishes the message as part of a turn's input.
+    #[inline]
+    pub(crate) fn publish(self, budget: &mut TurnBudget, broker: &mut impl Broker) {
+        if self.len() > 1 {
+            self.publish_within(copied_bytes_max(broker), budget, broker);
+        } else {
+            self.publish_at_once(broker);
+        }
+    }
+
+    /// Leaves a message whose copies exceed `bytes_max` to the node, which ends the turn.
+    pub(crate) fn publish_within(
+        self,
+        bytes_max: usize,
+        budget: &mut TurnBudget,
+        broker: &mut impl Broker,
+    ) {
+        if self.exceeds(bytes_max, broker.sections()) && broker.defer_fan_out(self) {
+            budget.end_turn();
+        } else {
+            self.publish_at_once(broker);
+        }
+    }
+
+    /// Makes all copies now.
+    #[inline]
+    pub fn publish_at_once(self, broker: &mut impl Broker) {
+        for queue in self.queues {
+            broker.publish(*queue, self.record, self.confirm);
+        }
+        if !self.copies.is_empty() {
+            publish_copies(broker, self.record, self.copies, self.confirm);
+        }
+    }
+
+    fn exceeds(self, bytes_max: usize, sections: Sections<'_>) -> bool {
+        let n = self.len();
+        n > 1 && n * mean_copy_bytes(self.record, sections, n, self.copies) > bytes_max
+    }
+
+    #[inline]
+    fn len(self) -> usize {
+        self.queues.len() + self.copies.len()
+    }
+}
+
+/// Makes and publishes the copies of a message that rules ask for. Each answers `confirm`.
+#[doc(hidden)]
+pub fn publish_copies<B: Broker>(
+    broker: &mut B,
+    record: &NewRecord<'_>,
+    copies: &[PlannedCopy],
+    confirm: Option<(ChannelKey, u64)>,
+) {
+    if copies.is_empty() {
+        return;
+    }
+    let sections = SectionsBuf::from(broker.sections());
+    for planned in copies {
+        let copy = planned.make(record, sections.view());
+        if sections.view().is_admitted() {
+            broker.set_sections(copy.sections.view().admitted().view());
+        } else {
+            broker.set_sections(copy.sections.view());
+        }
+        broker.publish(planned.queue, &copy.record(record), confirm);
+    }
+    broker.set_sections(sections.view());
+}

@@ -1,0 +1,88 @@
+//! A client's message whose copies exceed a turn, and so reach their queues in steps.
+//!
+//! Backpressure acts only between turns, and each queue has its own copy of the properties. The
+//! message therefore waits here once, and its connection is not read until all queues have it.
+
+use bytes::Bytes;
+use leveret_engine::exchange::rules::PlannedCopy;
+use leveret_engine::record::sections::Sections;
+use leveret_engine::{Block, ChannelKey, QueueId};
+use leveret_frontend::FanOut;
+
+/// A message that some of its queues still lack.
+pub(super) struct DeferredFanOut {
+    /// One record.
+    block: Block,
+    queues: Vec<QueueId>,
+    copies: Vec<PlannedCopy>,
+    confirm: Option<(ChannelKey, u64)>,
+    /// How many of `queues` have the message. The copies follow them.
+    n_queues_served: usize,
+    n_copies_served: usize,
+}
+
+impl DeferredFanOut {
+    pub(super) fn new(fan_out: FanOut<'_>, sections: Sections<'_>) -> Self {
+        let mut block = Block::new();
+        block.push_with(fan_out.record, sections);
+        Self {
+            block,
+            queues: fan_out.queues.to_vec(),
+            copies: fan_out.copies.to_vec(),
+            confirm: fan_out.confirm,
+            n_queues_served: 0,
+            n_copies_served: 0,
+        }
+    }
+
+    pub(super) fn sections(&self) -> Sections<'_> {
+        self.block.record(0).sections()
+    }
+
+    /// Returns the body, if the queues share it.
+    pub(super) fn shared_body(&self) -> Option<&Bytes> {
+        self.block.shared_bodies().first()
+    }
+
+    pub(super) fn confirm(&self) -> Option<(ChannelKey, u64)> {
+        self.confirm
+    }
+
+    /// Passes the next destinations to `publish`, until their copies reach `bytes_max`.
+    pub(super) fn step(&mut self, bytes_max: usize, publish: impl FnOnce(FanOut<'_>)) {
+        let stored = self.block.record(0);
+        let bytes_each = self.block.byte_len();
+        // Each step may write the body to disk again, which must not outweigh the copies.
+        let bytes_max = bytes_max.max(stored.body_len()).max(1);
+        let queues = &self.queues[self.n_queues_served..];
+        let queues = &queues[..queues.len().min(bytes_max.div_ceil(bytes_each))];
+        let mut bytes = queues.len() * bytes_each;
+        let first_copy = self.n_copies_served;
+        while bytes < bytes_max
+            && let Some(copy) = self.copies.get(self.n_copies_served)
+        {
+            bytes += bytes_each + copy.growth(stored.properties(), stored.sections());
+            self.n_copies_served += 1;
+        }
+        self.n_queues_served += queues.len();
+        let copies = &self.copies[first_copy..self.n_copies_served];
+        publish(FanOut { record: &stored.to_new(), queues, copies, confirm: self.confirm });
+    }
+
+    /// Returns the queue of each copy that is not made yet.
+    pub(super) fn remaining(&self) -> impl Iterator<Item = QueueId> {
+        let copies = self.copies[self.n_copies_served..].iter().map(|copy| copy.queue);
+        self.queues[self.n_queues_served..].iter().copied().chain(copies)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.remaining().next().is_none()
+    }
+
+    /// Returns its memory in bytes, besides a body that carries its own charge.
+    pub(super) fn held_bytes(&self) -> usize {
+        leveret_frontend::memory::untracked_bytes(&self.block)
+            + size_of_val(self.queues.as_slice())
+            + size_of_val(self.copies.as_slice())
+    }
+}

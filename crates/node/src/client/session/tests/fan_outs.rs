@@ -1,0 +1,219 @@
+//! Tests messages whose copies take several turns.
+
+use std::task::Waker;
+
+use leveret_cluster::limits::Limits;
+use leveret_engine::{Body, NewRecord, QueueId, Value};
+use leveret_frontend::contract::Broker as _;
+use leveret_frontend::memory::MemoryUse;
+
+use super::{KIB, MIB, ack, consume, n_ready, pass, publish};
+use crate::testing::amqp::{Amqp, Standalone, bind};
+
+const N_QUEUES: usize = 6;
+
+/// A fanout exchange, and a client whose turn has room for two copies of a message. Those fill the
+/// write backlog.
+struct Wide {
+    node: Standalone,
+    queues: Vec<QueueId>,
+    client: Amqp,
+}
+
+impl Wide {
+    fn new() -> Self {
+        Limits::set(|limits| {
+            limits.turn_bytes = 100 * KIB;
+            limits.early_group_bytes = KIB;
+        });
+        let node = Standalone::new();
+        node.node.set_write_backlog(KIB);
+        let declare = |name: &str| {
+            let queue = node.queue(name, &[]);
+            node.apply(bind("amq.fanout", name));
+            queue
+        };
+        let queues = ["q", "r", "s", "t", "u", "v"].map(declare).to_vec();
+        node.sync();
+        let client = Amqp::connect_with_heartbeat(&node.node, node.now, 1);
+        Self { node, queues, client }
+    }
+
+    /// Returns one whose client has sent a message that has reached two queues.
+    fn begun() -> Self {
+        let mut wide = Self::new();
+        wide.client = wide.client.confirming();
+        wide.publish(b"first");
+        wide.client.send(wide.node.now);
+        assert_eq!(wide.n_copies(), 2);
+        wide
+    }
+
+    fn publish(&mut self, body: &[u8]) {
+        let headers = [("pad", Value::from("x".repeat(50 * KIB).as_str()))];
+        self.client.publish_body(("amq.fanout", ""), &headers, None, body);
+    }
+
+    fn n_copies(&self) -> usize {
+        self.queues.iter().map(|queue| n_ready(&self.node, *queue) as usize).sum()
+    }
+
+    /// Lets the disk catch up and runs the session. Returns the number of new copies.
+    fn step(&mut self) -> usize {
+        let before = self.n_copies();
+        self.node.sync();
+        self.client.send(self.node.now);
+        self.client.read();
+        self.n_copies() - before
+    }
+
+    /// Runs the session until it is idle, and checks that no turn has made more than two copies.
+    fn finish(&mut self) {
+        for _ in 0..4 * N_QUEUES {
+            assert!(self.step() <= 2);
+        }
+        assert!(!self.client.session.awaits_turn());
+    }
+
+    /// Makes the connection wait, as an unavailable queue does.
+    fn stall(&self) {
+        self.client.session.handle.unconfirmed.add(64 * MIB);
+    }
+
+    fn used_for(&self, purpose: MemoryUse) -> usize {
+        self.node.node.memory().used_for(purpose)
+    }
+}
+
+#[test]
+fn copies_wait_for_the_disk_and_the_confirm_waits_for_the_last() {
+    let mut wide = Wide::begun();
+    wide.client.send(wide.node.now);
+    assert_eq!(wide.n_copies(), 2);
+    assert!(!wide.client.session.has_work() && !wide.client.session.wants_read(wide.node.now));
+    assert!(wide.used_for(MemoryUse::HeldInput) > 50 * KIB);
+    assert_eq!([wide.step(), wide.step()], [2, 2]);
+    assert_eq!(wide.client.confirms(wide.node.now), [None]);
+    assert_eq!(wide.step(), 0);
+    assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
+    assert_eq!(wide.used_for(MemoryUse::HeldInput), 0);
+}
+
+#[test]
+fn later_input_follows_all_copies() {
+    let mut wide = Wide::new();
+    wide.publish(b"first");
+    wide.client.publish_body(("", "v"), &[], None, b"second");
+    for _ in 0..2 {
+        wide.client.method(1, (60, 70), b"\0\0\x01v\x01");
+    }
+    assert_eq!([wide.step(), wide.step(), wide.step()], [2, 2, 2]);
+    wide.node.sync();
+    wide.client.flush(wide.node.now);
+    wide.node.sync();
+    wide.client.flush(wide.node.now);
+    let bodies = Vec::from_iter(wide.client.received.iter().map(|it| it.body.as_slice()));
+    assert_eq!(bodies, [&b"first"[..], b"second"]);
+}
+
+#[test]
+fn ack_of_the_original_follows_all_copies() {
+    let mut wide = Wide::new();
+    publish(&mut wide.client, b'q', 1);
+    consume(&mut wide.client);
+    wide.client.flush(wide.node.now);
+    wide.publish(b"result");
+    ack(&mut wide.client, 1);
+    while n_ready(&wide.node, wide.queues[N_QUEUES - 1]) == 0 {
+        assert_eq!(wide.client.session.acked(), 0);
+        wide.step();
+    }
+    wide.finish();
+    assert_eq!(wide.client.session.acked(), 1);
+}
+
+#[test]
+fn commit_of_one_message_takes_steps() {
+    let mut wide = Wide::new();
+    wide.client.call(Amqp::TX_SELECT);
+    for _ in 0..2 {
+        wide.publish(b"staged");
+    }
+    wide.client.call(Amqp::TX_COMMIT);
+    wide.finish();
+    assert_eq!(wide.n_copies(), 2 * N_QUEUES);
+}
+
+#[test]
+fn large_body_counts_once_over_all_steps() {
+    let mut wide = Wide::new();
+    wide.publish(&vec![0; 64 * KIB]);
+    wide.finish();
+    assert_eq!(wide.n_copies(), N_QUEUES);
+    assert_eq!(wide.used_for(MemoryUse::Messages), 64 * KIB);
+}
+
+#[test]
+fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
+    let mut wide = Wide::begun();
+    let other = wide.node.queue("other", &[]);
+    let record = NewRecord {
+        address: b"\0\0",
+        properties: &[0, 0],
+        persistent: false,
+        priority: 0,
+        expires_at: None,
+        body: Body::Inline(b"own"),
+    };
+    for (queue, n_copies) in [(other, 2), (wide.queues[N_QUEUES - 1], N_QUEUES + 1)] {
+        let session = &mut wide.client.session;
+        session.turn(wide.node.now, |_, broker, _| broker.publish(queue, &record, None));
+        assert_eq!(wide.n_copies(), n_copies);
+    }
+}
+
+#[test]
+fn copies_outlast_a_stall_without_a_heartbeat_timeout() {
+    let mut wide = Wide::begun();
+    wide.stall();
+    pass(&mut wide.node, &mut wide.client, 10, |_| {});
+    assert!(wide.client.session.is_open());
+    assert_eq!(wide.n_copies(), 2);
+    wide.client.session.handle.unconfirmed.release(64 * MIB);
+    wide.finish();
+    assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
+}
+
+#[test]
+fn shutdown_waits_for_the_copies() {
+    let mut wide = Wide::begun();
+    wide.node.node.close_all_for_shutdown("shutdown");
+    wide.finish();
+    assert_eq!(wide.n_copies(), N_QUEUES);
+    assert!(!wide.client.session.is_open());
+}
+
+#[test]
+fn close_by_an_operator_refuses_stalled_copies() {
+    let mut wide = Wide::begun();
+    wide.stall();
+    wide.node.node.close_all("closed");
+    pass(&mut wide.node, &mut wide.client, 4, |_| {});
+    assert!(wide.client.session.is_open());
+    pass(&mut wide.node, &mut wide.client, 2, |_| {});
+    assert!(!wide.client.session.is_open() && !wide.client.session.awaits_turn());
+    assert_eq!(wide.n_copies(), 2);
+    assert_eq!(wide.client.confirms(wide.node.now), [Some(false)]);
+}
+
+#[test]
+fn copies_go_on_after_the_socket_is_lost() {
+    let mut wide = Wide::begun();
+    for n_copies in [2, 4] {
+        assert!(!wide.client.session.finish_input(wide.node.now, Waker::noop()));
+        assert_eq!(wide.n_copies(), n_copies);
+        wide.node.sync();
+    }
+    wide.client.session.disconnect(wide.node.now);
+    assert_eq!(wide.n_copies(), N_QUEUES);
+}

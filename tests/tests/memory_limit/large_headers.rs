@@ -1,0 +1,74 @@
+//! Tests messages whose headers, which each queue copies, take half of the memory.
+
+use leveret_tests::codec::{PropertiesWriter, TableWriter};
+use leveret_tests::{Client, Outgoing, arguments, queue};
+use serde_json::json;
+
+use super::nodes::Nodes;
+use super::{PERSISTENT, SMALL_LIMIT, await_lengths, bind_widely};
+
+const N_QUEUES: usize = 1000;
+const HEADER_BYTES: usize = 120_000;
+
+fn await_messages(nodes: &Nodes, n: u32) {
+    let queues = ["q0".to_owned(), format!("q{}", N_QUEUES - 1)];
+    await_lengths(&mut Client::connect(nodes.brokers()[0]), &queues, n);
+}
+
+#[test]
+fn copies_of_several_publishers_are_made_in_steps() {
+    publish_at_once(|client, message| {
+        client.confirms(1);
+        client.publish_confirmed(1, message);
+    });
+}
+
+#[test]
+fn requests_that_were_buffered_with_a_message_wait_for_its_steps() {
+    publish_at_once(|client, message| {
+        // The declare waits for the disk, and the further frames behind it.
+        client.send(1, queue::Declare { durable: true, nowait: true, ..queue::Declare::default() });
+        client.publish(1, message);
+        client.declare_durable(1, "last", arguments([]));
+    });
+}
+
+/// Lets several clients `publish` one message each.
+fn publish_at_once(publish: fn(&mut Client, &Outgoing)) {
+    const N_PUBLISHERS: u32 = 4;
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let mut headers = Vec::new();
+    TableWriter::new(&mut headers).string("note", "n".repeat(HEADER_BYTES));
+    let properties = PropertiesWriter {
+        headers: Some(&headers),
+        delivery_mode: Some(PERSISTENT),
+        ..PropertiesWriter::default()
+    };
+    let message = &Outgoing::new("amq.fanout", "", Vec::new()).with(&properties);
+    let clients = Vec::from_iter((0..N_PUBLISHERS).map(|_| Client::connect(nodes.brokers()[0])));
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || publish(&mut client, message));
+        }
+    });
+    await_messages(&nodes, N_PUBLISHERS);
+    nodes.check_peaks();
+}
+
+#[test]
+fn http_publish_is_answered_after_the_last_step() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let message = json!({
+        "properties": {"headers": {"note": "n".repeat(HEADER_BYTES)}},
+        "routing_key": "",
+        "payload": "",
+        "payload_encoding": "string",
+    });
+    let path = "/api/exchanges/%2f/amq.fanout/publish";
+    let answer = nodes.http().request("POST", path, &message.to_string());
+    assert_eq!(answer, (200, json!({"routed": true})));
+    await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
