@@ -176,33 +176,6 @@ fn bind_widely(nodes: &Nodes, n_queues: usize) {
 }
 
 #[test]
-fn message_whose_copies_exceed_the_memory_is_refused() {
-    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
-    bind_widely(&nodes, 2000);
-    let mut headers = Vec::new();
-    TableWriter::new(&mut headers).string("note", "n".repeat(120_000));
-    let properties = PropertiesWriter { headers: Some(&headers), ..PropertiesWriter::default() };
-    let large_headers = Outgoing::new("amq.fanout", "", Vec::new()).with(&properties);
-    let history = r#"{"type": "x-recent-history", "durable": false}"#;
-    assert_eq!(nodes.http().request("PUT", "/api/exchanges/%2f/h", history).0, 201);
-    assert_eq!(nodes.http().request("POST", "/api/bindings/%2f/e/h/e/amq.fanout", "{}").0, 201);
-    let mut client = Client::connect(nodes.brokers()[0]);
-    client.publish(1, &Outgoing::new("h", "", Vec::new()).with(&properties));
-    assert!(client.closed().text.contains("in each of 2000 queues"));
-    // The history has not kept it for this binding.
-    assert_eq!(nodes.http().request("POST", "/api/bindings/%2f/e/h/q/q0", "{}").0, 201);
-    // The remedy works, and leaves the route in the cache.
-    let mut client = Client::connect(nodes.brokers()[0]);
-    client.confirms(1);
-    client.publish_confirmed(1, &Outgoing::new("amq.fanout", "", headers.clone()));
-    client.publish(1, &large_headers);
-    assert_eq!(client.closed().code, 406);
-    let ends = ["q0".to_owned(), "q1999".to_owned()];
-    await_lengths(&mut Client::connect(nodes.brokers()[0]), &ends, 1);
-    nodes.check_peaks();
-}
-
-#[test]
 fn dead_letter_whose_copies_exceed_the_memory_arrives_in_steps() {
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     bind_widely(&nodes, 2000);

@@ -106,8 +106,8 @@ pub trait Broker: ReleasedMethods {
         false
     }
 
-    /// Returns whether such a message has yet to reach some queues. Buffered input should wait,
-    /// because the node makes all its copies at once before anything that must follow it.
+    /// Returns whether such a message has yet to reach some queues. Buffered input must wait,
+    /// because only publishes to those queues are kept from overtaking it.
     #[doc(hidden)]
     fn has_deferred_fan_out(&self) -> bool {
         false

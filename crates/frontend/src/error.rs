@@ -149,9 +149,6 @@ pub enum PublishError {
     },
     /// The message asks for direct reply-to, but its channel has no reply consumer.
     ReplyConsumerMissing,
-    /// The copies of the message in all its queues would not fit the node's memory.
-    #[doc(hidden)]
-    CopiesTooLarge { bytes_each: usize, n_queues: usize, bytes_max: usize },
 }
 
 impl From<BrokerError> for Box<PublishError> {
@@ -186,10 +183,6 @@ impl From<Box<PublishError>> for ErrorReply {
                 format!("user_id property set to '{claimed}' but authenticated user was '{user}'")
             }
             PublishError::ReplyConsumerMissing => "fast reply consumer does not exist".to_owned(),
-            PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max } => format!(
-                "the message needs {bytes_each} bytes in each of {n_queues} queues, and the node's \
-                 memory allows {bytes_max} bytes for all; move its headers into the body"
-            ),
         };
         Self::new(ReplyCode::PRECONDITION_FAILED, &explanation)
     }

@@ -33,9 +33,6 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message needs no room in the budget, and its body carries no charge.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
-/// The least value of [`MemoryLimits::copies_max`].
-const COPIES_BYTES_MIN: usize = 8 << 20;
-
 /// See [`IncompleteInput::is_under_way`]. It is more than one read brings.
 const UNDER_WAY_BYTES: usize = 512 * 1024;
 
@@ -98,13 +95,6 @@ impl MemoryLimits {
     #[must_use]
     pub fn member_peak(self) -> usize {
         3 * self.total
-    }
-
-    /// Returns the most that the copies of one message may take: three quarters of the memory,
-    /// since the overdraft is an eighth, or half beside the store's buffers.
-    pub(crate) fn copies_max(self, is_persistent: bool) -> usize {
-        let n_overdrafts = if is_persistent { 4 } else { 6 };
-        self.overdraft.saturating_mul(n_overdrafts).max(COPIES_BYTES_MIN)
     }
 
     /// Returns the size of the largest message that needs no turn.

@@ -27,7 +27,7 @@ use crate::info::{SIZE_CLASSES, size_class};
 use crate::reuse::KEPT_BYTES_MAX;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
-use crate::turn_budget::{check_fan_out, copy_bytes};
+use crate::turn_budget::copy_bytes;
 use fan_out::FanOut;
 use message::{Message, NO_PROPERTIES, PlainMessage, Put};
 use outcomes::{Exceptions, PublishOutcome};
@@ -256,7 +256,8 @@ impl Publisher {
             Some(route)
                 if !checked.needs_rewrite && !checked.is_sampled && !checked.is_scheduled =>
             {
-                self.enqueue_cached(message, &checked, route, context)
+                self.enqueue_cached(message, &checked, route, context);
+                Ok(())
             }
             _ => self.route_and_enqueue(message, &checked, context),
         }
@@ -374,17 +375,15 @@ impl Publisher {
         checked: &CheckedProperties<'_>,
         route: RouteSlot,
         context: &mut PublishContext<'_, B, H>,
-    ) -> Result<(), Box<PublishError>> {
+    ) {
         let record = checked.record(message);
         let targets = self.routes.targets(route);
-        check_fan_out(&record, targets.len(), &[], context.broker)?;
         context.client.budget.spend(targets.len() as u64);
         context.client.budget.spend_on_copies(targets.len(), copy_bytes(&record), context.broker);
         context.stats.record_routed(targets, 1);
         if targets.is_empty() || context.hooks.is_transactional() {
             let targets = SmallVec::<[QueueId; 4]>::from_slice(targets);
-            self.enqueue(message, &record, &targets, Screening::default(), context);
-            return Ok(());
+            return self.enqueue(message, &record, &targets, Screening::default(), context);
         }
         let confirm = self.confirms.as_mut().map(|confirms| {
             context.client.unconfirmed += 1;
@@ -392,7 +391,6 @@ impl Publisher {
         });
         let fan_out = FanOut { record: &record, queues: targets, copies: &[], confirm };
         fan_out.publish(&mut context.client.budget, context.broker);
-        Ok(())
     }
 
     /// Passes a routed message to its queues or to the transaction, or returns it to the publisher.

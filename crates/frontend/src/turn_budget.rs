@@ -6,7 +6,6 @@ use leveret_model::record::sections::Sections;
 use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
 
 use crate::broker::Broker;
-use crate::error::PublishError;
 use crate::limits::ROUTED_PER_TURN_MAX;
 
 /// The most bytes that the fan-outs of a turn's input copy, however much room the node has.
@@ -108,39 +107,6 @@ pub fn copied_bytes_max(broker: &impl Broker) -> usize {
     broker.turn_bytes_max().min(COPIED_BYTES_MAX)
 }
 
-/// Refuses a message whose copies cannot fit the memory. The node makes them in steps, but it has
-/// to make the rest at once if the connection fails meanwhile.
-#[inline]
-pub(crate) fn check_fan_out(
-    record: &NewRecord<'_>,
-    n_queues: usize,
-    copies: &[PlannedCopy],
-    broker: &impl Broker,
-) -> Result<(), PublishError> {
-    let n_queues = n_queues + copies.len();
-    if n_queues <= 1 {
-        return Ok(());
-    }
-    let bytes_each = mean_copy_bytes(record, broker.sections(), n_queues, copies);
-    let bytes_max = broker.environment().memory.limits().copies_max(record.persistent);
-    if n_queues * bytes_each > bytes_max {
-        return Err(PublishError::CopiesTooLarge { bytes_each, n_queues, bytes_max });
-    }
-    Ok(())
-}
-
-/// Returns the mean size of a message in `n_queues` queues, which include those of `copies`. They
-/// share a body by reference, which is left out.
-#[inline]
-pub(crate) fn mean_copy_bytes(
-    record: &NewRecord<'_>,
-    sections: Sections<'_>,
-    n_queues: usize,
-    copies: &[PlannedCopy],
-) -> usize {
-    record.stored_len() + sections.as_bytes().len() + growth(record, sections, copies) / n_queues
-}
-
 /// Returns the memory of a message in `n_queues` queues, and of the copies that rules ask for.
 pub(crate) fn fan_out_bytes(
     record: &NewRecord<'_>,
@@ -152,7 +118,12 @@ pub(crate) fn fan_out_bytes(
     (n_queues + copies.len()) * bytes_each + growth(record, sections, copies)
 }
 
-fn growth(record: &NewRecord<'_>, sections: Sections<'_>, copies: &[PlannedCopy]) -> usize {
+/// Returns the bytes that the actions of rules add to their copies.
+pub(crate) fn growth(
+    record: &NewRecord<'_>,
+    sections: Sections<'_>,
+    copies: &[PlannedCopy],
+) -> usize {
     copies.iter().map(|copy| copy.growth(record.properties, sections)).sum()
 }
 

@@ -1,4 +1,4 @@
-//! Tests messages whose headers, which each queue copies, take half of the memory.
+//! Tests messages whose headers, which each queue copies, do not fit the memory.
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::{Client, Outgoing, arguments, queue};
@@ -7,7 +7,7 @@ use serde_json::json;
 use super::nodes::Nodes;
 use super::{PERSISTENT, SMALL_LIMIT, await_lengths, bind_widely};
 
-const N_QUEUES: usize = 1000;
+const N_QUEUES: usize = 2500;
 const HEADER_BYTES: usize = 120_000;
 
 fn await_messages(nodes: &Nodes, n: u32) {
@@ -35,7 +35,7 @@ fn requests_that_were_buffered_with_a_message_wait_for_its_steps() {
 
 /// Lets several clients `publish` one message each.
 fn publish_at_once(publish: fn(&mut Client, &Outgoing)) {
-    const N_PUBLISHERS: u32 = 4;
+    const N_PUBLISHERS: u32 = 2;
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     bind_widely(&nodes, N_QUEUES);
     let mut headers = Vec::new();

@@ -5,7 +5,7 @@ use leveret_model::record::sections::{Sections, SectionsBuf};
 use leveret_model::{ChannelKey, NewRecord, QueueId};
 
 use crate::broker::Broker;
-use crate::turn_budget::{TurnBudget, copied_bytes_max, mean_copy_bytes};
+use crate::turn_budget::{TurnBudget, copied_bytes_max, growth};
 
 /// A routed message and its destinations.
 #[derive(Clone, Copy, Debug)]
@@ -56,9 +56,11 @@ impl FanOut<'_> {
         }
     }
 
+    /// The queues share a body by reference, so that does not count.
     fn exceeds(self, bytes_max: usize, sections: Sections<'_>) -> bool {
-        let n = self.len();
-        n > 1 && n * mean_copy_bytes(self.record, sections, n, self.copies) > bytes_max
+        let bytes_each = self.record.stored_len() + sections.as_bytes().len();
+        let bytes = self.len() * bytes_each + growth(self.record, sections, self.copies);
+        self.len() > 1 && bytes > bytes_max
     }
 
     #[inline]

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::rules::{PlannedCopy, RuleInput};
-use leveret_model::topology::{RouteDependencies, Vhost};
+use leveret_model::topology::RouteDependencies;
 use leveret_model::{
     BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable,
     RouteDecision, Routed, Timestamp,
@@ -23,7 +23,7 @@ use crate::broker::{Broker, Report, Screening, Watchers};
 use crate::client::{ClientState, Scratch};
 use crate::error::PublishError;
 use crate::route_cache::RouteCache;
-use crate::turn_budget::{check_fan_out, copy_bytes, fan_out_bytes};
+use crate::turn_budget::{copy_bytes, fan_out_bytes};
 
 impl Publisher {
     /// Checks, in order: write permission, that the exchange exists, that it is not internal, and
@@ -102,19 +102,8 @@ impl Publisher {
         }
         let by_levels =
             context.hooks.topic_keys().map(|keys| route_levels(message, keys, routed, context));
-        if let Some(queues) = &by_levels {
-            check_fan_out(&record, queues.len(), &[], context.broker)?;
-        }
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, &self.routes, routed, context)?;
-        // Only now is it known by how much the actions of rules enlarge their copies.
-        if !routed.copies().is_empty()
-            && let Err(error) =
-                check_fan_out(&record, routed.queues().len(), routed.copies(), context.broker)
-        {
-            screening.abandon(context.broker);
-            return Err(error.into());
-        }
         let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if let Some(more) = by_levels {
             targets.extend(more);
@@ -361,13 +350,6 @@ fn route<B: Broker, H: PublishHooks>(
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
     let input = || RuleInput::new(record, context.broker.sections(), context.now);
-    // A refusal must come before a recent history keeps the message.
-    if let Some(vhost) = access.vhost()
-        && may_copy_too_much(vhost, &name, record, context.broker)
-        && vhost.route_with(&name, &routable, input, |_| RouteDecision::Route, routed)
-    {
-        check_fan_out(record, routed.queues().len(), routed.copies(), context.broker)?;
-    }
     let (dependencies, is_tailed) = match access.vhost() {
         Some(vhost) if vhost.route_with(&name, &routable, input, pass, routed) => (
             RouteDependencies::of_route(vhost, routing_key, routed),
@@ -377,20 +359,6 @@ fn route<B: Broker, H: PublishHooks>(
     };
     let traced = context.client.is_traced(&topology);
     Ok(RouteFacts { traced, is_tailed, screening, dependencies })
-}
-
-/// Returns whether it takes a trial routing to tell if a message's copies fit the memory. The rules
-/// of a topic can enlarge them, so their number does not tell. That doubles the cost of an uncached
-/// route, but only of one that may pass both a topic and a recent history.
-fn may_copy_too_much(
-    vhost: &Vhost,
-    exchange: &str,
-    record: &NewRecord<'_>,
-    broker: &impl Broker,
-) -> bool {
-    let n_copies_max = vhost.n_queues() + vhost.n_bindings();
-    check_fan_out(record, n_copies_max, &[], broker).is_err()
-        || vhost.may_pass_history_and_topic(exchange)
 }
 
 /// Returns the queues that match topics by their levels, and that this topic reaches.

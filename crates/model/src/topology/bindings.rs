@@ -6,9 +6,9 @@ use super::vhost::{ExchangeEntry, Vhost};
 use super::{Changes, Topology};
 use crate::command::{BindingSpec, Change, Destination, Outcome};
 use crate::error::{BrokerError, ResourceName};
+use crate::exchange::Index;
 use crate::exchange::check::{self, BindingCheck};
 use crate::exchange::targets::Target;
-use crate::exchange::{ExchangeKind, Index};
 use crate::footprint;
 use crate::slab::Slab;
 use foldhash::HashMap;
@@ -197,15 +197,6 @@ impl Vhost {
             _ => 0,
         };
         entry.outgoing.len() - n_other_keys + if entry.leads_on() { ONWARD_QUEUES } else { 0 }
-    }
-
-    /// Returns whether a route from this exchange may pass both a recent history and a topic.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_pass_history_and_topic(&self, exchange: &str) -> bool {
-        self.n_recent_histories > 0
-            && self.n_topics > 0
-            && self.exchanges.get(exchange).is_some_and(ExchangeEntry::leads_on)
     }
 
     /// Returns the bindings to an exchange.
@@ -413,8 +404,6 @@ impl Vhost {
         let upstream =
             incoming.into_iter().filter_map(|slot| self.drop_binding(slot, changes)).collect();
         self.exchanges.remove(&meta.name);
-        self.n_topics -= usize::from(meta.has_rules());
-        self.n_recent_histories -= usize::from(meta.kind == ExchangeKind::RecentHistory);
         self.object_bytes -= footprint::object(&meta.arguments);
         changes.push(Change::ExchangeRemoved(meta));
         upstream

@@ -127,8 +127,6 @@ impl Vhost {
             watches: Watches::default(),
         };
         self.object_bytes += footprint::object(&meta.arguments);
-        self.n_topics += usize::from(meta.has_rules());
-        self.n_recent_histories += usize::from(meta.kind == ExchangeKind::RecentHistory);
         self.exchanges.insert(meta.name.clone(), entry);
         meta
     }

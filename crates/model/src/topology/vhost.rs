@@ -60,10 +60,6 @@ pub struct Vhost {
     pub(super) parameter_bytes: u64,
     /// The estimated memory of the queues, exchanges and bindings.
     pub(super) object_bytes: u64,
-    /// The number of exchanges with rules.
-    pub(super) n_topics: usize,
-    /// The number of recent-history exchanges.
-    pub(super) n_recent_histories: usize,
     /// Keyed by user.
     pub(super) permissions: BTreeMap<Arc<str>, Arc<Permissions>>,
     /// Keyed by user, then by exchange.
@@ -149,8 +145,6 @@ impl Vhost {
             parameters: BTreeMap::new(),
             parameter_bytes: 0,
             object_bytes: 0,
-            n_topics: 0,
-            n_recent_histories: 0,
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
             rule_reader,

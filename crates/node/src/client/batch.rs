@@ -1,6 +1,7 @@
 //! Collects a connection's publishes and settles per queue, so that each queue is locked once per
 //! batch and not once per message. Hot path.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_engine::record::sections::Sections;
@@ -128,8 +129,8 @@ pub(crate) struct Batches {
     /// The number of settles ever added.
     n_settles: u64,
     confirm_sampler: ConfirmSampler,
-    /// The message whose further copies follow in later turns.
-    pub(super) deferred: Option<Box<DeferredFanOut>>,
+    /// The messages whose copies follow in later turns, oldest first.
+    pub(super) deferred: VecDeque<DeferredFanOut>,
 }
 
 impl Batches {
@@ -217,10 +218,10 @@ impl Batches {
         Some(self.batches.len() - 1)
     }
 
-    /// Returns the memory of the deferred fan-out, in bytes.
+    /// Returns the memory of the deferred fan-outs, in bytes.
     #[inline]
     pub(super) fn deferred_bytes(&self) -> usize {
-        self.deferred.as_ref().map_or(0, |fan_out| fan_out.held_bytes())
+        self.deferred.iter().map(DeferredFanOut::held_bytes).sum()
     }
 
     /// Returns the number of settles ever added.

@@ -81,49 +81,45 @@ impl<'n, 's> NodeBroker<'n, 's> {
         self.batches.mark_flushed();
     }
 
-    /// Makes the next copies of the deferred fan-out.
-    pub(super) fn continue_fan_out(&mut self) {
-        self.step_fan_out(copied_bytes_max(self));
-    }
-
-    /// Makes all remaining copies of the deferred fan-out, if any, before what must follow them.
-    #[inline]
-    pub(super) fn finish_fan_out(&mut self) {
-        if self.batches.deferred.is_some() {
-            self.step_fan_out(usize::MAX);
-        }
-    }
-
-    /// Refuses the remaining copies of the deferred fan-out, for which the node has no room.
-    pub(super) fn refuse_fan_out(&mut self) {
-        let Some(fan_out) = self.batches.deferred.take() else { unreachable!("one is deferred") };
-        for queue in fan_out.remaining() {
-            self.refuse(queue, fan_out.confirm());
-        }
-    }
-
+    /// Makes the next copies of the oldest deferred fan-out.
     #[cold]
-    fn step_fan_out(&mut self, bytes_max: usize) {
-        let Some(mut fan_out) = self.batches.deferred.take() else {
-            unreachable!("one is deferred")
-        };
+    pub(super) fn continue_fan_out(&mut self) {
+        // Its own copies must not be deferred behind the others.
+        let mut deferred = std::mem::take(&mut self.batches.deferred);
+        let Some(fan_out) = deferred.front_mut() else { unreachable!("one is deferred") };
         let sections = std::mem::replace(&mut self.sections, fan_out.sections().into());
         // The body has its charge already.
         self.last_large_body = fan_out.shared_body().cloned();
-        fan_out.step(bytes_max, |part| part.publish_at_once(self));
+        fan_out.step(copied_bytes_max(self), |part| part.publish_at_once(self));
         self.sections = sections;
-        if !fan_out.is_done() {
-            self.batches.deferred = Some(fan_out);
+        deferred.pop_front_if(|fan_out| fan_out.is_done());
+        if !deferred.is_empty() {
+            self.batches.deferred = deferred;
         }
     }
 
-    /// Keeps a message for `queue` from overtaking the deferred one.
-    #[cold]
-    fn finish_fan_out_to(&mut self, queue: QueueId) {
-        let deferred = self.batches.deferred.as_ref();
-        if deferred.is_some_and(|fan_out| fan_out.remaining().any(|other| other == queue)) {
-            self.finish_fan_out();
+    /// Takes a last step for a connection that ends, and refuses the copies that then remain.
+    pub(super) fn end_fan_outs(&mut self) {
+        if self.has_deferred_fan_out() {
+            self.continue_fan_out();
         }
+        for fan_out in std::mem::take(&mut self.batches.deferred) {
+            fan_out.remaining().for_each(|queue| self.refuse(queue, fan_out.confirm()));
+        }
+    }
+
+    /// Defers a message that would overtake a deferred one in `queue`, and returns whether it has.
+    #[cold]
+    fn defer_if_behind(
+        &mut self,
+        queue: QueueId,
+        record: &NewRecord<'_>,
+        confirm: Option<(ChannelKey, u64)>,
+    ) -> bool {
+        let mut awaiting = self.batches.deferred.iter().flat_map(DeferredFanOut::remaining);
+        let is_behind = awaiting.any(|other| other == queue);
+        drop(awaiting);
+        is_behind && self.defer_fan_out(FanOut { record, queues: &[queue], copies: &[], confirm })
     }
 
     /// Publishes a message whose body counts against the memory budget, once for all its queues.
@@ -320,8 +316,8 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
-        if self.batches.deferred.is_some() {
-            self.finish_fan_out_to(queue);
+        if self.has_deferred_fan_out() && self.defer_if_behind(queue, record, confirm) {
+            return;
         }
         match record.body {
             Body::Shared(body) if body.len() > UNCOUNTED_BYTES_MAX => {
@@ -333,7 +329,6 @@ impl Broker for NodeBroker<'_, '_> {
 
     #[cold]
     fn defer_fan_out(&mut self, fan_out: FanOut<'_>) -> bool {
-        self.finish_fan_out();
         let mut record = *fan_out.record;
         let tracked;
         if let Body::Shared(body) = record.body
@@ -344,13 +339,13 @@ impl Broker for NodeBroker<'_, '_> {
             record.body = Body::Shared(&tracked);
         }
         let deferred = DeferredFanOut::new(FanOut { record: &record, ..fan_out }, self.sections());
-        self.batches.deferred = Some(Box::new(deferred));
+        self.batches.deferred.push_back(deferred);
         true
     }
 
     #[inline]
     fn has_deferred_fan_out(&self) -> bool {
-        self.batches.deferred.is_some()
+        !self.batches.deferred.is_empty()
     }
 
     fn sections(&self) -> Sections<'_> {
@@ -394,7 +389,6 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
-        self.finish_fan_out();
         self.batches.settle(queue, settle, |id| self.services.state.queues().get(id));
     }
 
@@ -431,7 +425,6 @@ impl Broker for NodeBroker<'_, '_> {
         queue: QueueId,
         demand: Demand,
     ) -> Option<Result<Found, LookupError>> {
-        self.finish_fan_out();
         if !self.batches.is_flushed() {
             self.flush();
         }
@@ -454,7 +447,6 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn delays_close(&mut self, channel: ChannelKey) -> bool {
-        self.finish_fan_out();
         self.flush();
         let Some((_, mail)) = &mut self.turn.local else { unreachable!("a connection runs it") };
         if mail.waiting_close.is_none() && self.services.origin.publishes().holds_back(self.handle)

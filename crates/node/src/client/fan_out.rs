@@ -1,7 +1,7 @@
 //! A client's message whose copies exceed a turn, and so reach their queues in steps.
 //!
 //! Backpressure acts only between turns, and each queue has its own copy of the properties. The
-//! message therefore waits here once, and its connection is not read until all queues have it.
+//! message therefore waits here once, and its connection's input waits until all queues have it.
 
 use bytes::Bytes;
 use leveret_engine::exchange::rules::PlannedCopy;

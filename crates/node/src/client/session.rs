@@ -338,8 +338,8 @@ impl<P: Protocol> ClientSession<P> {
             closes.for_each(|close| self.held_close.hold(close));
             return self.handle_events(events, now);
         }
-        if self.batches.deferred.is_some() {
-            self.turn(now, |_, broker, _| broker.refuse_fan_out());
+        if !self.batches.deferred.is_empty() {
+            self.turn(now, |_, broker, _| broker.end_fan_outs());
         }
         if self.services.state.connections().is_shutting_down() {
             self.silence.start_if_idle(&mut self.connection, now);
@@ -349,7 +349,7 @@ impl<P: Protocol> ClientSession<P> {
 
     fn delays_close(&self, now: Timestamp) -> bool {
         self.held_close.must_wait(now)
-            && (self.connection.has_buffered_input() || self.batches.deferred.is_some())
+            && (self.connection.has_buffered_input() || !self.batches.deferred.is_empty())
             && self.services.state.is_current(now)
     }
 
@@ -357,7 +357,7 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[inline]
     pub fn awaits_turn(&self) -> bool {
-        !self.local.awaiting_turn.is_empty() || self.batches.deferred.is_some()
+        !self.local.awaiting_turn.is_empty() || !self.batches.deferred.is_empty()
     }
 
     /// Returns whether publishes wait for room on any node. That time does not count for a close.
@@ -401,7 +401,7 @@ impl<P: Protocol> ClientSession<P> {
         }
         if self.is_gate_closed() || self.services.state.letter_throttle().is_disk_exhausted() {
             self.pause.begin_at_gate(self.handle.id, now);
-        } else if self.batches.deferred.is_some() {
+        } else if !self.batches.deferred.is_empty() {
             self.note_continued(now);
             self.turn(now, |_, broker, _| broker.continue_fan_out());
         } else if let Some(channel) = self.take_awaited_turn(waker) {
@@ -579,7 +579,7 @@ impl<P: Protocol> ClientSession<P> {
 
     fn can_resume_input(&self) -> bool {
         // With a wide fan-out, the messages of one read can fill the memory.
-        let must_wait = || !self.pause.is_over(self.now) || self.batches.deferred.is_some();
+        let must_wait = || !self.pause.is_over(self.now) || !self.batches.deferred.is_empty();
         let is_throttled = || must_wait() && self.connection.has_buffered_input();
         self.connection.has_deferred_input()
             && !self.out.has_too_many_responses()
@@ -635,8 +635,8 @@ impl<P: Protocol> ClientSession<P> {
         let events = std::mem::take(&mut self.mail.events);
         self.handle_events(events, now);
         self.turn(now, |connection, broker, _| {
+            broker.end_fan_outs();
             connection.closed(now, broker);
-            broker.finish_fan_out();
         });
         self.services.origin.requests().forget_requests_of(&self.handle);
         errands::serve_lock_calls(std::mem::take(&mut self.mail.lock_calls), self, now);

@@ -116,7 +116,6 @@ impl From<Box<PublishError>> for Fault {
         let reason = match &*error {
             PublishError::Refused(error) => return error.clone().into(),
             PublishError::MessageTooLarge { .. } => Reason::PACKET_TOO_LARGE,
-            PublishError::CopiesTooLarge { .. } => Reason::QUOTA_EXCEEDED,
             _ => Reason::UNSPECIFIED,
         };
         Self::new(reason, ErrorReply::from(error).text)

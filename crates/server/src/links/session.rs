@@ -177,7 +177,8 @@ impl Driver {
     }
 
     fn is_finished(&self) -> bool {
-        self.connected.is_none() || self.session.protocol().is_flushed()
+        self.connected.is_none()
+            || (self.session.protocol().is_flushed() && !self.session.awaits_turn())
     }
 
     /// Requeues the unacknowledged messages and deletes the exclusive queues, once.

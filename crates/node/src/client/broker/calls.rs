@@ -26,9 +26,6 @@ use crate::stats::log_purge;
 impl NodeBroker<'_, '_> {
     pub(super) fn serve(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
         if follows_batches(&call) {
-            if !only_affects_deliveries(&call) {
-                self.finish_fan_out();
-            }
             self.flush();
         }
         let ClientServices { state, origin, proxies, .. } = self.services;
@@ -529,13 +526,5 @@ fn follows_batches(call: &Call) -> bool {
             | Call::WatchQueue(_)
             | Call::UnwatchQueue(_)
             | Call::CheckReply(_)
-    )
-}
-
-/// Returns whether a call may precede the copies of a deferred fan-out. Deliveries go on meanwhile.
-fn only_affects_deliveries(call: &Call) -> bool {
-    matches!(
-        call,
-        Call::Credit { .. } | Call::ShareCredit { .. } | Call::Flow { .. } | Call::KeepLocks(_)
     )
 }

@@ -3,6 +3,7 @@
 use std::task::Waker;
 
 use leveret_cluster::limits::Limits;
+use leveret_engine::drops::DropCause;
 use leveret_engine::{Body, NewRecord, QueueId, Value};
 use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::MemoryUse;
@@ -165,11 +166,18 @@ fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
         expires_at: None,
         body: Body::Inline(b"own"),
     };
-    for (queue, n_copies) in [(other, 2), (wide.queues[N_QUEUES - 1], N_QUEUES + 1)] {
-        let session = &mut wide.client.session;
-        session.turn(wide.node.now, |_, broker, _| broker.publish(queue, &record, None));
-        assert_eq!(wide.n_copies(), n_copies);
+    wide.client.session.turn(wide.node.now, |_, broker, _| {
+        broker.publish(other, &record, None);
+        broker.publish(wide.queues[N_QUEUES - 1], &record, None);
+    });
+    assert_eq!((n_ready(&wide.node, other), wide.n_copies()), (1, 2));
+    wide.finish();
+    for _ in 0..2 {
+        wide.client.method(1, (60, 70), b"\0\0\x01v\x01");
     }
+    wide.client.flush(wide.node.now);
+    let bodies = Vec::from_iter(wide.client.received.iter().map(|it| it.body.as_slice()));
+    assert_eq!(bodies, [&b"first"[..], b"own"]);
 }
 
 #[test]
@@ -194,7 +202,7 @@ fn shutdown_waits_for_the_copies() {
 }
 
 #[test]
-fn close_by_an_operator_refuses_stalled_copies() {
+fn close_by_an_operator_refuses_stalled_copies_after_a_last_step() {
     let mut wide = Wide::begun();
     wide.stall();
     wide.node.node.close_all("closed");
@@ -202,8 +210,10 @@ fn close_by_an_operator_refuses_stalled_copies() {
     assert!(wide.client.session.is_open());
     pass(&mut wide.node, &mut wide.client, 2, |_| {});
     assert!(!wide.client.session.is_open() && !wide.client.session.awaits_turn());
-    assert_eq!(wide.n_copies(), 2);
-    assert_eq!(wide.client.confirms(wide.node.now), [Some(false)]);
+    assert_eq!(wide.n_copies(), 4);
+    let history = wide.node.node.stats().drops().history.lock();
+    let drops = Vec::from_iter(history.iter().map(|(it, _)| (it.cause, it.n)));
+    assert_eq!(drops, [(DropCause::Refused, 1); 2]);
 }
 
 #[test]
