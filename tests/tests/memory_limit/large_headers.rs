@@ -10,6 +10,17 @@ use super::{PERSISTENT, SMALL_LIMIT, await_lengths, bind_widely};
 const N_QUEUES: usize = 2500;
 const HEADER_BYTES: usize = 120_000;
 
+fn message_for(exchange: &str, key: &str) -> Outgoing {
+    let mut headers = Vec::new();
+    TableWriter::new(&mut headers).string("note", "n".repeat(HEADER_BYTES));
+    let properties = PropertiesWriter {
+        headers: Some(&headers),
+        delivery_mode: Some(PERSISTENT),
+        ..PropertiesWriter::default()
+    };
+    Outgoing::new(exchange, key, Vec::new()).with(&properties)
+}
+
 fn await_messages(nodes: &Nodes, n: u32) {
     let queues = ["q0".to_owned(), format!("q{}", N_QUEUES - 1)];
     await_lengths(&mut Client::connect(nodes.brokers()[0]), &queues, n);
@@ -38,14 +49,7 @@ fn publish_at_once(publish: fn(&mut Client, &Outgoing)) {
     const N_PUBLISHERS: u32 = 2;
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     bind_widely(&nodes, N_QUEUES);
-    let mut headers = Vec::new();
-    TableWriter::new(&mut headers).string("note", "n".repeat(HEADER_BYTES));
-    let properties = PropertiesWriter {
-        headers: Some(&headers),
-        delivery_mode: Some(PERSISTENT),
-        ..PropertiesWriter::default()
-    };
-    let message = &Outgoing::new("amq.fanout", "", Vec::new()).with(&properties);
+    let message = &message_for("amq.fanout", "");
     let clients = Vec::from_iter((0..N_PUBLISHERS).map(|_| Client::connect(nodes.brokers()[0])));
     std::thread::scope(|scope| {
         for mut client in clients {
@@ -69,6 +73,28 @@ fn http_publish_is_answered_after_the_last_step() {
     let path = "/api/exchanges/%2f/amq.fanout/publish";
     let answer = nodes.http().request("POST", path, &message.to_string());
     assert_eq!(answer, (200, json!({"routed": true})));
+    await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn deleted_shovel_finishes_the_message_that_its_source_has_given_up() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.declare_durable(1, "source", arguments([]));
+    client.publish(1, &message_for("", "source"));
+    let shovel = json!({"value": {
+        "src-uri": "amqp://",
+        "src-queue": "source",
+        "dest-uri": "amqp://",
+        "dest-exchange": "amq.fanout",
+        "ack-mode": "no-ack",
+    }});
+    let path = "/api/parameters/shovel/%2f/s";
+    assert_eq!(nodes.http().request("PUT", path, &shovel.to_string()).0, 201);
+    await_lengths(&mut client, &["q0".to_owned()], 1);
+    assert_eq!(nodes.http().request("DELETE", path, "").0, 204);
     await_messages(&nodes, 1);
     nodes.check_peaks();
 }

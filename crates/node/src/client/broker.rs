@@ -98,9 +98,11 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }
     }
 
-    /// Takes a last step for a connection that ends, and refuses the copies that then remain.
+    /// Finishes the fan-outs of an ending connection that need only one step, and refuses the rest.
     pub(super) fn end_fan_outs(&mut self) {
-        if self.has_deferred_fan_out() {
+        while let Some(fan_out) = self.batches.deferred.front()
+            && fan_out.remaining_bytes() <= copied_bytes_max(self)
+        {
             self.continue_fan_out();
         }
         for fan_out in std::mem::take(&mut self.batches.deferred) {

@@ -75,6 +75,14 @@ impl DeferredFanOut {
         self.queues[self.n_queues_served..].iter().copied().chain(copies)
     }
 
+    /// Returns the size of those copies.
+    pub(super) fn remaining_bytes(&self) -> usize {
+        let stored = self.block.record(0);
+        let copies = self.copies[self.n_copies_served..].iter();
+        let growth = copies.map(|copy| copy.growth(stored.properties(), stored.sections()));
+        self.remaining().count() * self.block.byte_len() + growth.sum::<usize>()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.remaining().next().is_none()
     }

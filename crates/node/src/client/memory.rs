@@ -145,7 +145,7 @@ impl ConnectionMemory {
         if Slot::is_needed(received) {
             let new = || Box::new(Slot::new(budgets.slots));
             self.slot.get_or_insert_with(new).note_size(received, now);
-        } else {
+        } else if received < slot::FREE_BYTES {
             self.slot = None;
         }
     }
@@ -192,6 +192,10 @@ impl ConnectionMemory {
             if let Err(error) = upload.reserve(budgets.memory, reader) {
                 self.upload = None;
                 return Err(error);
+            }
+            // What has outgrown its slot keeps that until it has room, or any number could wait.
+            if upload.room() > 0 && !Slot::is_needed(upload.received()) {
+                self.slot = None;
             }
             // A large message that has its room must not wait a second time.
             let needs_slot = self.slot.as_ref().is_some_and(|slot| !slot.is_held());

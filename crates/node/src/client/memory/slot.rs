@@ -3,7 +3,7 @@
 //! Their bytes count in the budget, but they wait for a *slot* of [`UNCOUNTED_BYTES_MAX`] in a line
 //! of their own, so never behind large messages. Without a free slot all reads are [`FREE_BYTES`]
 //! long, so a smaller message needs none, and a connection gives its slot back when its message is
-//! complete.
+//! complete. A message that turns out to be large keeps its slot until it has room in the budget.
 
 use std::sync::Arc;
 

@@ -266,6 +266,19 @@ fn small_upload_waits_for_a_slot_and_a_tiny_one_needs_none() {
 }
 
 #[test]
+fn upload_of_unknown_size_keeps_its_slot_until_it_has_room() {
+    let [mut grown, mut next] = clients_of_one_slot();
+    let mut others = clients::<2>(&grown.budget);
+    assert_eq!(others.each_mut().map(|other| other.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
+    assert_eq!(grown.upload(slot::FREE_BYTES, 0, 0), Ok(true));
+    assert_eq!(grown.upload(UNCOUNTED_BYTES_MAX + 1, 0, 0), Ok(false));
+    assert_eq!(next.upload(slot::FREE_BYTES, 0, 0), Ok(false));
+    drop(others);
+    assert_eq!(grown.upload(UNCOUNTED_BYTES_MAX + 1, 0, 1), Ok(true));
+    assert_eq!(next.upload(slot::FREE_BYTES, 0, 1), Ok(true));
+}
+
+#[test]
 fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
     for size in [31_000, MIB] {
         let [mut holder, mut second, mut third] = clients_of_one_slot();

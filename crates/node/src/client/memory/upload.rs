@@ -177,7 +177,7 @@ impl Upload {
         awaited_ms >= SLOW_MS || awaited_ms >= RATE_KNOWN_MS && (self.received() as u64) < due
     }
 
-    fn received(&self) -> usize {
+    pub(super) fn received(&self) -> usize {
         self.progress.received()
     }
 

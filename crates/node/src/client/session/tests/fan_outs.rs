@@ -202,7 +202,7 @@ fn shutdown_waits_for_the_copies() {
 }
 
 #[test]
-fn close_by_an_operator_refuses_stalled_copies_after_a_last_step() {
+fn close_by_an_operator_refuses_stalled_copies() {
     let mut wide = Wide::begun();
     wide.stall();
     wide.node.node.close_all("closed");
@@ -210,10 +210,11 @@ fn close_by_an_operator_refuses_stalled_copies_after_a_last_step() {
     assert!(wide.client.session.is_open());
     pass(&mut wide.node, &mut wide.client, 2, |_| {});
     assert!(!wide.client.session.is_open() && !wide.client.session.awaits_turn());
-    assert_eq!(wide.n_copies(), 4);
+    assert_eq!(wide.n_copies(), 2);
+    assert_eq!(wide.client.confirms(wide.node.now), [Some(false)]);
     let history = wide.node.node.stats().drops().history.lock();
     let drops = Vec::from_iter(history.iter().map(|(it, _)| (it.cause, it.n)));
-    assert_eq!(drops, [(DropCause::Refused, 1); 2]);
+    assert_eq!(drops, [(DropCause::Refused, 1); 4]);
 }
 
 #[test]
@@ -224,6 +225,16 @@ fn copies_go_on_after_the_socket_is_lost() {
         assert_eq!(wide.n_copies(), n_copies);
         wide.node.sync();
     }
-    wide.client.session.disconnect(wide.node.now);
+    assert!(wide.client.session.finish_input(wide.node.now, Waker::noop()));
     assert_eq!(wide.n_copies(), N_QUEUES);
+}
+
+#[test]
+fn disconnect_finishes_only_what_fits_one_step() {
+    for (turn_bytes, n_copies) in [(200 * KIB, 2), (300 * KIB, N_QUEUES)] {
+        let mut wide = Wide::begun();
+        Limits::set(|limits| limits.turn_bytes = turn_bytes);
+        wide.client.session.disconnect(wide.node.now);
+        assert_eq!(wide.n_copies(), n_copies);
+    }
 }
