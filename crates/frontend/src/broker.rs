@@ -99,10 +99,10 @@ pub trait Broker: ReleasedMethods {
         confirm: Option<(ChannelKey, u64)>,
     );
 
-    /// Takes over a message whose copies exceed a turn, to make them in steps as the node has room.
-    /// Returns `false` if the caller is to publish it instead.
+    /// Offers a message whose copies, of `bytes` in all, exceed a turn. Returns whether the node
+    /// makes them in steps as it has room; otherwise the caller publishes it.
     #[doc(hidden)]
-    fn defer_fan_out(&mut self, _fan_out: FanOut<'_>) -> bool {
+    fn defer_fan_out(&mut self, _fan_out: FanOut<'_>, _bytes: usize) -> bool {
         false
     }
 

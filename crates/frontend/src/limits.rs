@@ -11,6 +11,10 @@ pub const BUFFERED_INPUT_WAIT_MS: u64 = 5_000;
 /// starve other connections. A publisher to a single queue never reaches the limit.
 pub const ROUTED_PER_TURN_MAX: u64 = 16 * 1024;
 
+/// The most bytes that the fan-outs of a turn's input copy, however much room the node has.
+#[doc(hidden)]
+pub const COPIED_BYTES_MAX: usize = 8 << 20;
+
 /// The upper bound of the configurable maximum body size, as in RabbitMQ.
 pub const BODY_BYTES_CEILING: u64 = 512 * 1024 * 1024;
 

@@ -59,6 +59,8 @@ pub enum MemoryUse {
     Logs,
     /// Input that waits for an answer of the node or of an authentication backend.
     HeldInput,
+    /// The messages of clients whose copies are made in steps, besides their large bodies.
+    FanOuts,
 }
 
 /// Returns the bytes of a block besides the bodies that [`MemoryBudget::track`] counts.
@@ -134,7 +136,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 10],
+    by_use: [AtomicUsize; 11],
     /// See [`Self::set_pinned_log_bytes`].
     pinned_log_bytes: AtomicUsize,
     limit: AtomicUsize,

@@ -6,10 +6,7 @@ use leveret_model::record::sections::Sections;
 use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
 
 use crate::broker::Broker;
-use crate::limits::ROUTED_PER_TURN_MAX;
-
-/// The most bytes that the fan-outs of a turn's input copy, however much room the node has.
-const COPIED_BYTES_MAX: usize = 8 << 20;
+use crate::limits::{COPIED_BYTES_MAX, ROUTED_PER_TURN_MAX};
 
 /// The bytes of stored input that cost as much as one routed message. A turn then converts as much
 /// as one read from a socket brings.

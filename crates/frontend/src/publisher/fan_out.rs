@@ -31,14 +31,15 @@ impl FanOut<'_> {
         }
     }
 
-    /// Leaves a message whose copies exceed `bytes_max` to the node, which ends the turn.
+    /// Offers the node a message whose copies exceed `bytes_max`. If it takes that, the turn ends.
     pub(crate) fn publish_within(
         self,
         bytes_max: usize,
         budget: &mut TurnBudget,
         broker: &mut impl Broker,
     ) {
-        if self.exceeds(bytes_max, broker.sections()) && broker.defer_fan_out(self) {
+        let bytes = self.bytes(broker.sections());
+        if self.len() > 1 && bytes > bytes_max && broker.defer_fan_out(self, bytes) {
             budget.end_turn();
         } else {
             self.publish_at_once(broker);
@@ -56,11 +57,10 @@ impl FanOut<'_> {
         }
     }
 
-    /// The queues share a body by reference, so that does not count.
-    fn exceeds(self, bytes_max: usize, sections: Sections<'_>) -> bool {
+    /// Returns the size of all copies, without a body that they share by reference.
+    fn bytes(self, sections: Sections<'_>) -> usize {
         let bytes_each = self.record.stored_len() + sections.as_bytes().len();
-        let bytes = self.len() * bytes_each + growth(self.record, sections, self.copies);
-        self.len() > 1 && bytes > bytes_max
+        self.len() * bytes_each + growth(self.record, sections, self.copies)
     }
 
     #[inline]

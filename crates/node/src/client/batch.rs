@@ -218,12 +218,6 @@ impl Batches {
         Some(self.batches.len() - 1)
     }
 
-    /// Returns the memory of the deferred fan-outs, in bytes.
-    #[inline]
-    pub(super) fn deferred_bytes(&self) -> usize {
-        self.deferred.iter().map(DeferredFanOut::held_bytes).sum()
-    }
-
     /// Returns the number of settles ever added.
     pub(super) fn n_settles(&self) -> u64 {
         self.n_settles

@@ -26,7 +26,8 @@ use leveret_engine::{
 };
 use leveret_frontend::contract::{Broker, Call, Event, Report, SocketFacts};
 use leveret_frontend::environment::Environment;
-use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::limits::COPIED_BYTES_MAX;
+use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::{
     Answer, ChannelException, FanOut, NodeProcess, Screening, copied_bytes_max,
 };
@@ -36,6 +37,7 @@ use super::ClientServices;
 use super::batch::{Batches, Push};
 use super::fan_out::DeferredFanOut;
 use super::flush::{count_acks, flush_publishes, flush_settles, source_of};
+use super::gate::{full_turn_bytes, turn_bytes_max};
 use crate::state::{AwaitedTurn, ConnectionHandle, Turn};
 use crate::stats::Sender;
 
@@ -118,10 +120,28 @@ impl<'n, 's> NodeBroker<'n, 's> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) -> bool {
-        let mut awaiting = self.batches.deferred.iter().flat_map(DeferredFanOut::remaining);
-        let is_behind = awaiting.any(|other| other == queue);
-        drop(awaiting);
-        is_behind && self.defer_fan_out(FanOut { record, queues: &[queue], copies: &[], confirm })
+        let lacks = |fan_out: &DeferredFanOut| fan_out.remaining().any(|other| other == queue);
+        let is_behind = self.batches.deferred.iter().any(lacks);
+        if is_behind {
+            self.defer(FanOut { record, queues: &[queue], copies: &[], confirm });
+        }
+        is_behind
+    }
+
+    fn defer(&mut self, fan_out: FanOut<'_>) {
+        let memory = self.services.state.memory();
+        let vhost = self.handle.opened_vhost();
+        let mut record = *fan_out.record;
+        let tracked;
+        if let Body::Shared(body) = record.body
+            && body.len() > UNCOUNTED_BYTES_MAX
+        {
+            tracked = memory.track_in(vhost, body.clone());
+            record.body = Body::Shared(&tracked);
+        }
+        let fan_out = FanOut { record: &record, ..fan_out };
+        let charge = |bytes| memory.charge_in(vhost, MemoryUse::FanOuts, bytes);
+        self.batches.deferred.push_back(DeferredFanOut::new(fan_out, self.sections.view(), charge));
     }
 
     /// Publishes a message whose body counts against the memory budget, once for all its queues.
@@ -330,19 +350,13 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     #[cold]
-    fn defer_fan_out(&mut self, fan_out: FanOut<'_>) -> bool {
-        let mut record = *fan_out.record;
-        let tracked;
-        if let Body::Shared(body) = record.body
-            && body.len() > UNCOUNTED_BYTES_MAX
-        {
-            let memory = self.services.state.memory();
-            tracked = memory.track_in(self.handle.opened_vhost(), body.clone());
-            record.body = Body::Shared(&tracked);
+    fn defer_fan_out(&mut self, fan_out: FanOut<'_>, bytes: usize) -> bool {
+        // A shortened turn still takes one message whole, so that ordinary ones are never split.
+        let exceeds_turn = bytes > full_turn_bytes(&self.services.state).min(COPIED_BYTES_MAX);
+        if exceeds_turn {
+            self.defer(fan_out);
         }
-        let deferred = DeferredFanOut::new(FanOut { record: &record, ..fan_out }, self.sections());
-        self.batches.deferred.push_back(deferred);
-        true
+        exceeds_turn
     }
 
     #[inline]
@@ -435,7 +449,7 @@ impl Broker for NodeBroker<'_, '_> {
 
     #[inline]
     fn turn_bytes_max(&self) -> usize {
-        super::gate::turn_bytes_max(&self.services.state)
+        turn_bytes_max(&self.services.state)
     }
 
     fn await_turn(&mut self, channel: ChannelKey) -> bool {

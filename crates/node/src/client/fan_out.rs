@@ -8,6 +8,7 @@ use leveret_engine::exchange::rules::PlannedCopy;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::{Block, ChannelKey, QueueId};
 use leveret_frontend::FanOut;
+use leveret_frontend::memory::{Charge, untracked_bytes};
 
 /// A message that some of its queues still lack.
 pub(super) struct DeferredFanOut {
@@ -19,13 +20,21 @@ pub(super) struct DeferredFanOut {
     /// How many of `queues` have the message. The copies follow them.
     n_queues_served: usize,
     n_copies_served: usize,
+    _charge: Charge,
 }
 
 impl DeferredFanOut {
-    pub(super) fn new(fan_out: FanOut<'_>, sections: Sections<'_>) -> Self {
+    /// `charge` counts its bytes, besides a body that has a charge of its own.
+    pub(super) fn new(
+        fan_out: FanOut<'_>,
+        sections: Sections<'_>,
+        charge: impl FnOnce(usize) -> Charge,
+    ) -> Self {
         let mut block = Block::new();
         block.push_with(fan_out.record, sections);
+        let list_bytes = size_of_val(fan_out.queues) + size_of_val(fan_out.copies);
         Self {
+            _charge: charge(untracked_bytes(&block) + list_bytes),
             block,
             queues: fan_out.queues.to_vec(),
             copies: fan_out.copies.to_vec(),
@@ -85,12 +94,5 @@ impl DeferredFanOut {
 
     pub(super) fn is_done(&self) -> bool {
         self.remaining().next().is_none()
-    }
-
-    /// Returns its memory in bytes, besides a body that carries its own charge.
-    pub(super) fn held_bytes(&self) -> usize {
-        leveret_frontend::memory::untracked_bytes(&self.block)
-            + size_of_val(self.queues.as_slice())
-            + size_of_val(self.copies.as_slice())
     }
 }

@@ -26,11 +26,20 @@ const TURN_SHARE: usize = 4;
 /// How many times shorter a turn is without room, since any number of light publishers get one.
 const SHORT_TURN_DIVISOR: usize = 256;
 
+/// The divisor of the memory budget that gives the room for messages that are copied in steps.
+const FAN_OUT_SHARE: usize = 4;
+
+/// Returns how many bytes a turn may add to queues while the node has room.
+#[inline]
+pub(super) fn full_turn_bytes(state: &NodeState) -> usize {
+    Limits::get().turn_bytes.min(state.memory().limits().total / TURN_SHARE).max(1)
+}
+
 /// Returns how many bytes a turn may add to queues.
 #[inline]
 pub(super) fn turn_bytes_max(state: &NodeState) -> usize {
     let memory = state.memory();
-    let full = Limits::get().turn_bytes.min(memory.limits().total / TURN_SHARE).max(1);
+    let full = full_turn_bytes(state);
     let lacks_room = state.journal().pressure().is_overrun()
         || memory.exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE);
     if lacks_room { full.div_ceil(SHORT_TURN_DIVISOR) } else { full }
@@ -58,11 +67,13 @@ impl PublishGate {
         self.published = 0;
     }
 
-    /// Returns whether the connection must wait before its next turn.
+    /// Returns whether the connection must wait before its next turn. `is_copying` tells that it
+    /// has a deferred fan-out.
     #[inline]
     pub(super) fn is_closed(
         &self,
         connection: &impl Protocol,
+        is_copying: bool,
         handle: &ConnectionHandle,
         state: &NodeState,
     ) -> bool {
@@ -73,6 +84,14 @@ impl PublishGate {
             return true;
         }
         let memory = state.memory();
+        // Any further input may add one. Light publishers stop last.
+        if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE) && !is_copying {
+            let is_light = connection.counters().messages.publish > 0 && !is_heavy();
+            let may_pass = is_light && !memory.exceeds_share(MemoryUse::FanOuts, 1);
+            if !may_pass && may_stop(connection, handle, state) {
+                return true;
+            }
+        }
         if !memory.exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE) {
             return false;
         }
@@ -82,10 +101,18 @@ impl PublishGate {
         // With a wide fan-out, the first publishes of many connections fill the whole budget. So
         // can an unavailable queue, for a minute. Consumers therefore go on, and a new connection,
         // which may be one, stops last.
-        let messages = connection.counters().messages;
-        let n_budgets = if messages.publish > 0 || arriving() > 0 { 1 } else { 2 };
+        let has_published = connection.counters().messages.publish > 0 || arriving() > 0;
+        let n_budgets = if has_published { 1 } else { 2 };
         memory.used_for(MemoryUse::Unstored) > n_budgets * memory.limits().total
-            && messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack == 0
-            && handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
+            && may_stop(connection, handle, state)
     }
+}
+
+/// Returns whether a connection waits for the messages of others. A consumer does not, because its
+/// acks may be needed, and neither does a vhost that holds little.
+fn may_stop(connection: &impl Protocol, handle: &ConnectionHandle, state: &NodeState) -> bool {
+    let messages = connection.counters().messages;
+    let memory = state.memory();
+    messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack == 0
+        && handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
 }

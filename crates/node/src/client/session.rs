@@ -430,7 +430,8 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn is_gate_closed(&self) -> bool {
-        self.gate.is_closed(&self.connection, &self.handle, &self.services.state)
+        let is_copying = !self.batches.deferred.is_empty();
+        self.gate.is_closed(&self.connection, is_copying, &self.handle, &self.services.state)
     }
 
     /// Pauses the input if the node has no room for the publishes of another turn.
@@ -683,7 +684,7 @@ impl<P: Protocol> ClientSession<P> {
             self.handle_events(events, now);
         }
         self.connection.batch_end(&mut self.out);
-        let held_bytes = self.connection.held_input_bytes() + self.batches.deferred_bytes();
+        let held_bytes = self.connection.held_input_bytes();
         self.memory.note_held(self.services.state.memory(), held_bytes, &self.handle, now);
         if self.services.peers.membership().is_some() {
             let messages = self.connection.counters().messages;

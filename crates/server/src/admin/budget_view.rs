@@ -22,6 +22,7 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
         MemoryUse::Queued,
         MemoryUse::Unstored,
         MemoryUse::Logs,
+        MemoryUse::FanOuts,
     ];
     let sum = |uses: &[MemoryUse]| uses.iter().map(|it| budget.used_for(*it) as u64).sum();
     MemoryBudgetStats {

@@ -1,12 +1,13 @@
 //! Tests messages whose copies take several turns.
 
+use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
 use leveret_engine::{Body, NewRecord, QueueId, Value};
 use leveret_frontend::contract::Broker as _;
-use leveret_frontend::memory::MemoryUse;
+use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use super::{KIB, MIB, ack, consume, n_ready, pass, publish};
 use crate::testing::amqp::{Amqp, Standalone, bind};
@@ -92,12 +93,12 @@ fn copies_wait_for_the_disk_and_the_confirm_waits_for_the_last() {
     wide.client.send(wide.node.now);
     assert_eq!(wide.n_copies(), 2);
     assert!(!wide.client.session.has_work() && !wide.client.session.wants_read(wide.node.now));
-    assert!(wide.used_for(MemoryUse::HeldInput) > 50 * KIB);
+    assert!(wide.used_for(MemoryUse::FanOuts) > 50 * KIB);
     assert_eq!([wide.step(), wide.step()], [2, 2]);
     assert_eq!(wide.client.confirms(wide.node.now), [None]);
     assert_eq!(wide.step(), 0);
     assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
-    assert_eq!(wide.used_for(MemoryUse::HeldInput), 0);
+    assert_eq!(wide.used_for(MemoryUse::FanOuts), 0);
 }
 
 #[test]
@@ -178,6 +179,39 @@ fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
     wide.client.flush(wide.node.now);
     let bodies = Vec::from_iter(wide.client.received.iter().map(|it| it.body.as_slice()));
     assert_eq!(bodies, [&b"first"[..], b"own"]);
+}
+
+#[test]
+fn many_deferred_messages_stop_new_publishers_first_and_never_consumers() {
+    let mut wide = Wide::begun();
+    wide.node.node.set_write_backlog(MIB);
+    let memory = Arc::clone(wide.node.node.memory());
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    let now = wide.node.now;
+    let mut clients = [(); 3].map(|()| wide.node.connect());
+    let [_, light, consumer] = &mut clients;
+    publish(light, b'q', 1);
+    light.flush(now);
+    consume(consumer);
+    consumer.flush(now);
+    let mut others = memory.charge_in("/", MemoryUse::FanOuts, 0);
+    for (mib, waits) in [(9, [false; 3]), (10, [true, false, false]), (40, [true, true, false])] {
+        others.resize(mib * MIB);
+        assert_eq!(clients.each_mut().map(|client| client.session.waits_at_gate(now)), waits);
+    }
+    wide.finish();
+    assert_eq!(wide.client.confirms(now), [Some(true)]);
+}
+
+#[test]
+fn short_turn_does_not_split_a_message_that_fits_a_full_one() {
+    let mut wide = Wide::new();
+    Limits::set(|limits| limits.turn_bytes = MIB);
+    let memory = Arc::clone(wide.node.node.memory());
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    let _unstored = memory.charge(MemoryUse::Unstored, 11 * MIB);
+    wide.publish(b"whole");
+    assert_eq!(wide.step(), N_QUEUES);
 }
 
 #[test]

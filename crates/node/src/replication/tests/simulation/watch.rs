@@ -31,7 +31,7 @@ const NODE_TIMERS_MAX: usize = 7;
 const REFUSED_AFTER_MS: u64 = 60_000;
 
 /// All uses of the memory budget.
-pub(super) const MEMORY_USES: [MemoryUse; 10] = [
+pub(super) const MEMORY_USES: [MemoryUse; 11] = [
     MemoryUse::Uploads,
     MemoryUse::SmallUploads,
     MemoryUse::Messages,
@@ -42,6 +42,7 @@ pub(super) const MEMORY_USES: [MemoryUse; 10] = [
     MemoryUse::Unstored,
     MemoryUse::Logs,
     MemoryUse::HeldInput,
+    MemoryUse::FanOuts,
 ];
 
 #[derive(Default)]
