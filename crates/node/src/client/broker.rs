@@ -100,7 +100,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }
     }
 
-    /// Finishes the fan-outs of an ending connection that need only one step, and refuses the rest.
+    /// Finishes the fan-outs of an ending connection that fit one turn, and refuses the rest.
     pub(super) fn end_fan_outs(&mut self) {
         while let Some(fan_out) = self.batches.deferred.front()
             && fan_out.remaining_bytes() <= copied_bytes_max(self)

@@ -10,6 +10,9 @@ use leveret_engine::{Block, ChannelKey, QueueId};
 use leveret_frontend::FanOut;
 use leveret_frontend::memory::{Charge, untracked_bytes};
 
+/// The most bytes that one step copies. The store copies them several times more.
+const STEP_BYTES_MAX: usize = 1 << 20;
+
 /// A message that some of its queues still lack.
 pub(super) struct DeferredFanOut {
     /// One record.
@@ -57,12 +60,12 @@ impl DeferredFanOut {
         self.confirm
     }
 
-    /// Passes the next destinations to `publish`, until their copies reach `bytes_max`.
+    /// Passes the next destinations to `publish`, until their copies reach `bytes_max` or a step.
     pub(super) fn step(&mut self, bytes_max: usize, publish: impl FnOnce(FanOut<'_>)) {
         let stored = self.block.record(0);
         let bytes_each = self.block.byte_len();
         // Each step may write the body to disk again, which must not outweigh the copies.
-        let bytes_max = bytes_max.max(stored.body_len()).max(1);
+        let bytes_max = bytes_max.clamp(1, STEP_BYTES_MAX).max(stored.body_len());
         let queues = &self.queues[self.n_queues_served..];
         let queues = &queues[..queues.len().min(bytes_max.div_ceil(bytes_each))];
         let mut bytes = queues.len() * bytes_each;

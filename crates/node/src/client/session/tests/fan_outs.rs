@@ -264,7 +264,7 @@ fn copies_go_on_after_the_socket_is_lost() {
 }
 
 #[test]
-fn disconnect_finishes_only_what_fits_one_step() {
+fn disconnect_finishes_only_what_fits_one_turn() {
     for (turn_bytes, n_copies) in [(200 * KIB, 2), (300 * KIB, N_QUEUES)] {
         let mut wide = Wide::begun();
         Limits::set(|limits| limits.turn_bytes = turn_bytes);
