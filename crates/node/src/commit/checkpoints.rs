@@ -210,13 +210,17 @@ impl Checkpointer {
         written: &mut Vec<WrittenCheckpoint>,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let mut wanted = self.state.journal().take_paging();
-        if wanted > 0 {
-            wanted = wanted.saturating_sub(self.evict_delivered(wanted));
+        let mut bytes = self.state.journal().take_paging();
+        if bytes > 0 {
+            bytes = bytes.saturating_sub(self.evict_delivered(bytes));
         }
-        if wanted == 0 {
+        if bytes == 0 {
             return Ok(());
         }
+        // Each queue reports a shared body as freed. All of them page out about the same ones.
+        let sharing = self.memory.sharing();
+        let mut wanted = bytes.saturating_mul(sharing);
+        let mut copied = 0;
         let cells = self.paging_candidates();
         let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
         let spared = if self.memory.are_chunks_awaited() { 0 } else { self.memory.limit() / 2 };
@@ -226,21 +230,26 @@ impl Checkpointer {
             if wanted == 0 || (is_short && short_excess == 0) {
                 break;
             }
+            if sharing > 1 && copied >= self.state.journal().step_bytes() {
+                return Ok(());
+            }
             ensure_slot(&cell, batch, slot)?;
             let is_overrun =
                 cell.replica.is_present() && self.state.journal().pressure().is_overrun();
-            let step = if is_overrun { wanted * REPLICA_STEPS } else { wanted };
+            let step = wanted.min(bytes) * if is_overrun { REPLICA_STEPS } else { 1 };
             let mut freed = self.evict_without_checkpoint(&cell, step);
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
                 let paged = queue.page_out_detached(step.saturating_sub(freed), bodies);
                 freed += paged.freed + paged.leaving;
+                copied += paged.checkpoint.as_ref().map_or(0, copied_bytes);
+                copied += bodies.iter().flatten().map(|body| body.len()).sum::<usize>();
                 paged.checkpoint
             });
             wanted = wanted.saturating_sub(freed);
             if is_short {
                 short_excess = short_excess.saturating_sub(freed);
             }
-            self.memory.note_freed(freed);
+            self.memory.note_freed(freed.div_ceil(sharing));
         }
         if wanted > 0 {
             self.state.journal().cancel_paging();

@@ -48,6 +48,8 @@ pub(crate) struct QueueMemory {
     charge: Mutex<Charge>,
     /// The limit of the last memory check, in bytes.
     limit: AtomicUsize,
+    /// See [`Self::sharing`].
+    sharing: AtomicUsize,
     /// Bytes of memory that were freed, or are being freed, since the last memory check.
     freed: AtomicUsize,
     /// Memory checks since the last one that requested a sweep.
@@ -74,6 +76,7 @@ impl QueueMemory {
             window: Arc::clone(window),
             charge: Mutex::new(state.memory().charge(MemoryUse::Queued, 0)),
             limit: AtomicUsize::default(),
+            sharing: AtomicUsize::new(1),
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
@@ -86,6 +89,12 @@ impl QueueMemory {
     /// Returns the limit of the last check, in bytes.
     pub(super) fn limit(&self) -> usize {
         self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns in how many queues a byte was on average at the last check. So many have to page a
+    /// large body out before its memory is free.
+    pub(super) fn sharing(&self) -> usize {
+        self.sharing.load(Ordering::Relaxed)
     }
 
     /// Records bytes that paging has freed or is freeing.
@@ -238,6 +247,7 @@ impl QueueMemory {
         count_visits(due.len());
         // Large bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
+        let mut repeated_bytes = 0;
         let objects = self.state.objects();
         let measure = |id| {
             let Some(cell) = queues.get(id).or_else(|| queues.closing(id)) else {
@@ -260,6 +270,8 @@ impl QueueMemory {
                 small_bytes -= body.len();
                 if bodies.insert(body.as_ptr()) {
                     large_bytes += body.len();
+                } else {
+                    repeated_bytes += body.len();
                 }
             }
             cell.is_measured.store(true, Ordering::Relaxed);
@@ -293,6 +305,8 @@ impl QueueMemory {
         };
         let total = queues.usage().update(due.into_iter().map(measure).collect());
         objects.end_measurement();
+        let bytes = total.memory_bytes().max(1);
+        self.sharing.store(1 + (repeated_bytes + bytes / 2) / bytes, Ordering::Relaxed);
         total
     }
 

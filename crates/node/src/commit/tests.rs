@@ -127,10 +127,14 @@ impl Bench {
 
     /// Publishes a message to both queues.
     fn publish_to_both(&self, body: &Bytes) {
+        self.share(body, true);
+    }
+
+    fn share(&self, body: &Bytes, persistent: bool) {
         let mut turn = Turn::new(NOW);
         for cell in [&self.main, &self.dead] {
             let mut incoming = PublishBatch::default();
-            incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", true) });
+            incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", persistent) });
             self.node
                 .executor()
                 .with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));

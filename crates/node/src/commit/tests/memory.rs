@@ -163,6 +163,25 @@ fn body_that_several_records_hold_is_replayed_into_one_copy() {
 }
 
 #[test]
+fn paging_step_covers_all_queues_of_a_shared_body_unless_it_must_write_too_much() {
+    const BODY_BYTES: usize = 128 << 10;
+    // Persistent messages are in their commit records already.
+    for (persistent, expected) in [(true, [8, 8]), (false, [0, 8])] {
+        let bench = Bench::new();
+        for n in 0..32 {
+            bench.share(&vec![n; BODY_BYTES].into(), persistent);
+            bench.commit();
+        }
+        bench.node.set_write_backlog(4 * BODY_BYTES);
+        bench.node.limit_memory(0);
+        bench.write(bench.seal().expect("paging was requested"));
+        let mut paged_out = [&bench.main, &bench.dead].map(|it| it.queue.lock().paged_out().0);
+        paged_out.sort_unstable();
+        assert_eq!(paged_out, expected);
+    }
+}
+
+#[test]
 fn delivered_block_that_is_stored_is_evicted_before_a_shared_body_is_written() {
     const BODY_BYTES: usize = 1 << 20;
     let bench = Bench::new();
