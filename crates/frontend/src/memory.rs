@@ -33,9 +33,6 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message needs no room in the budget, and its body carries no charge.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
-/// See [`IncompleteInput::is_under_way`]. It is more than one read brings.
-const UNDER_WAY_BYTES: usize = 512 * 1024;
-
 /// The purpose of charged memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryUse {
@@ -128,7 +125,7 @@ impl IncompleteInput {
     /// would hold memory that only its completion frees.
     #[must_use]
     pub fn is_under_way(self) -> bool {
-        self.buffered > UNDER_WAY_BYTES
+        self.buffered > UNCOUNTED_BYTES_MAX
     }
 }
 

@@ -100,12 +100,12 @@ impl Stomp {
         } else {
             (None, settings.max_frame_size_unauthenticated.0 as usize)
         };
-        // A small frame that began before an alarm is read on. If its client has stalled, its
-        // memory could otherwise keep the alarm on for good.
-        let begins_send = is_open
-            && rest.starts_with(b"SEND")
-            && !self.splitter.is_in_body_within(UNCOUNTED_BYTES_MAX)
-            && !IncompleteInput::one(rest.len(), 0).is_under_way();
+        // A frame that began before an alarm is read on if it is small or under way. Its memory
+        // could otherwise keep the alarm on for good.
+        let is_under_way = IncompleteInput::one(rest.len(), 0).is_under_way();
+        let size_max = if is_under_way { usize::MAX } else { UNCOUNTED_BYTES_MAX };
+        let begins_send =
+            is_open && rest.starts_with(b"SEND") && !self.splitter.is_in_body_within(size_max);
         if begins_send && !turn.shell.admit_publish() {
             return Ok(Some(Halt::Deferred));
         }

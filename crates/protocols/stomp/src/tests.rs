@@ -647,17 +647,19 @@ fn alarm_holds_back_a_send_without_timing_the_client_out() {
 }
 
 #[test]
-fn frames_that_an_alarm_holds_back_do_not_count_as_one_message() {
+fn alarm_lets_an_advanced_send_finish_and_the_waiting_ones_do_not_count_as_one_message() {
     for head in ["SEND destination:q content-length:40000", "SEND destination:q"] {
         let mut world = World::connected();
+        world.declare("q", &[]);
         let send = frame(head, &"x".repeat(40_000));
         world.send(&send[..39_000]);
         world.node.post(ID, Event::Alarm(Some("low on memory".into())));
         world.send([]);
-        world.send(&send.repeat(2)[39_000..]);
+        world.send(&send.repeat(3)[39_000..]);
+        assert_eq!(world.counts("q"), Some((1, 0)));
         let input = world.connection.incomplete_input();
         assert!(input.buffered > send.len(), "{input:?}");
-        assert!((39_000..=send.len()).contains(&input.largest), "{input:?}");
+        assert!(input.largest <= send.len(), "{input:?}");
     }
 }
 

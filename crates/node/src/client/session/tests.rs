@@ -4,7 +4,7 @@ mod commits;
 mod fan_outs;
 
 use bytes::Bytes;
-use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId, Table};
+use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId, Table, Value};
 
 use super::*;
 use crate::client::memory::OUTPUT_HIGH;
@@ -79,6 +79,38 @@ fn publishes_and_acks_are_read_while_deliveries_wait() {
         assert_eq!((n_ready(&node, results), worker.session.acked()), (1, 1));
         assert_eq!(worker.session.output().len(), waiting, "no further deliveries are encoded");
     }
+}
+
+#[test]
+fn alarm_lets_a_message_finish_whose_properties_are_most_of_it() {
+    let headers = [("pad", Value::from("x".repeat(40 * KIB).as_str()))];
+    for (size, n_passed) in [(KIB, 1), (40 * KIB, 0)] {
+        let node = Standalone::new();
+        let (queue, mut client) = (node.queue("q", &[]), node.connect());
+        client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
+        client.send(node.now);
+        for _ in 0..2 {
+            client.publish_body(("", "q"), &headers, None, &vec![0; size]);
+        }
+        assert!(!client.send(node.now));
+        assert_eq!(n_ready(&node, queue), n_passed);
+    }
+}
+
+#[test]
+fn unfinished_message_lets_no_other_channel_publish_through_an_alarm() {
+    let node = Standalone::new();
+    let (queue, mut client) = (node.queue("q", &[]), node.connect());
+    client.method(2, (20, 10), b"\0");
+    client.method(2, (60, 40), b"\0\0\0\x01q\0");
+    client.frame(2, 2, &[&[0, 60, 0, 0][..], &(41 * KIB as u64).to_be_bytes(), &[0, 0]].concat());
+    client.frame(3, 2, &vec![0; 40 * KIB]);
+    client.flush(node.now);
+    client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
+    client.send(node.now);
+    publish(&mut client, b'q', KIB);
+    assert!(!client.send(node.now));
+    assert_eq!(n_ready(&node, queue), 0);
 }
 
 #[test]

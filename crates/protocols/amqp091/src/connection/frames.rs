@@ -4,6 +4,7 @@
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
 use leveret_frontend::contract::{Broker, Protocol};
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
 use leveret_frontend::{Output, format_octets};
 use leveret_model::Timestamp;
@@ -145,7 +146,13 @@ impl Connection {
             self.fault(frame.channel, fault, now, broker, out);
             0
         });
-        let finishes = frame.kind == FrameKind::BODY && self.shared.incomplete.is_under_way();
+        // The sizes are those of all channels. A header may begin neither a large body nor a
+        // message beside another, or the client could go on for good.
+        let incomplete = self.shared.incomplete;
+        let is_mostly_header =
+            incomplete.buffered <= frame.payload.len() && incomplete.missing <= UNCOUNTED_BYTES_MAX;
+        let finishes =
+            incomplete.is_under_way() && (frame.kind == FrameKind::BODY || is_mostly_header);
         if frame.kind != FrameKind::METHOD && !finishes {
             self.on_content(out);
         }

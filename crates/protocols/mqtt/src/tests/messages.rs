@@ -49,16 +49,18 @@ fn large_packet_is_collected_and_waits_for_an_alarm() {
 }
 
 #[test]
-fn small_packet_that_began_before_an_alarm_is_finished_and_the_next_waits() {
-    let mut world = world();
-    let (reader, sender) = (world.clean("a"), world.clean("b"));
-    world.subscribe(reader, "t", 0);
-    let message = publish(0x30, "t", 0, &"x".repeat(5000));
-    world.send(sender, &message[..3000]);
-    world.node.post(sender, Event::Alarm(Some("low on memory".into())));
-    world.send(sender, &[]);
-    world.send(sender, &[&message[3000..], &message].concat());
-    assert!(world.ask(reader, &[]) == [message]);
+fn small_or_advanced_packet_that_began_before_an_alarm_is_finished_and_the_next_waits() {
+    for (size, n_early) in [(5000, 3000), (100_000, 40_000)] {
+        let mut world = world();
+        let (reader, sender) = (world.clean("a"), world.clean("b"));
+        world.subscribe(reader, "t", 0);
+        let message = publish(0x30, "t", 0, &"x".repeat(size));
+        world.send(sender, &message[..n_early]);
+        world.node.post(sender, Event::Alarm(Some("low on memory".into())));
+        world.send(sender, &[]);
+        world.send(sender, &[&message[n_early..], &message].concat());
+        assert!(world.ask(reader, &[]) == [message]);
+    }
 }
 
 #[test]
