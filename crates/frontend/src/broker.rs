@@ -2,6 +2,7 @@
 
 mod call;
 mod event;
+mod fan_out;
 mod renamed;
 mod report;
 
@@ -23,10 +24,10 @@ use leveret_model::{
 };
 
 use crate::environment::{Environment, NodeProcess};
-use crate::publisher::fan_out::FanOut;
 
 pub use call::{Answer, Call, Counts, Declared};
 pub use event::{Event, Unstored, UnstoredCause};
+pub use fan_out::{FanOut, publish_copies};
 pub use renamed::ReleasedMethods;
 pub use report::{Report, Tap, TapEvent, Watchers};
 

@@ -113,6 +113,8 @@ pub use access::Access;
 pub use alarm::AlarmState;
 pub use broker::{Answer, Counts, Declared, Screening, Tap, TapEvent, Watchers};
 #[doc(hidden)]
+pub use broker::{FanOut, publish_copies};
+#[doc(hidden)]
 pub use broker::{Unstored, UnstoredCause};
 pub use client::ClientState;
 #[doc(hidden)]
@@ -144,8 +146,6 @@ pub use protocol::Container;
 pub use publisher::TopicKeys;
 #[doc(hidden)]
 pub use publisher::commit::{Commit, CommitHooks};
-#[doc(hidden)]
-pub use publisher::fan_out::{FanOut, publish_copies};
 pub use publisher::message::{
     Message, PlainMessage, Put, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
 };

@@ -6,7 +6,6 @@
 //! slow path in `publisher/route.rs`.
 
 pub(crate) mod commit;
-pub(crate) mod fan_out;
 pub(crate) mod message;
 pub(crate) mod outcomes;
 pub(crate) mod reserved;
@@ -19,7 +18,7 @@ use leveret_model::queue::lookup::Schedule;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
-use crate::broker::{Broker, Report, Screening};
+use crate::broker::{Broker, FanOut, Report, Screening};
 use crate::client::ClientState;
 use crate::confirms::{ConfirmTracker, Confirmation};
 use crate::error::PublishError;
@@ -28,7 +27,6 @@ use crate::reuse::KEPT_BYTES_MAX;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
 use crate::turn_budget::copy_bytes;
-use fan_out::FanOut;
 use message::{Message, NO_PROPERTIES, PlainMessage, Put};
 use outcomes::{Exceptions, PublishOutcome};
 
@@ -390,7 +388,7 @@ impl Publisher {
             (self.key, confirms.register(context.stats.current_exchange(), targets.len()))
         });
         let fan_out = FanOut { record: &record, queues: targets, copies: &[], confirm };
-        fan_out.publish(&mut context.client.budget, context.broker);
+        context.client.budget.publish(fan_out, context.broker);
     }
 
     /// Passes a routed message to its queues or to the transaction, or returns it to the publisher.
@@ -439,7 +437,7 @@ impl Publisher {
             confirm = context.broker.track(ticket, targets.len(), confirm);
         }
         let fan_out = FanOut { record, queues: targets, copies: &[], confirm };
-        fan_out.publish(&mut context.client.budget, context.broker);
+        context.client.budget.publish(fan_out, context.broker);
     }
 
     /// Confirms, in confirm mode, a message that the protocol has handled itself.

@@ -5,7 +5,7 @@ use leveret_model::exchange::rules::PlannedCopy;
 use leveret_model::record::sections::Sections;
 use leveret_model::{BLOCK_TARGET, BODY_BY_REFERENCE, Body, ChannelKey, NewRecord};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, FanOut};
 use crate::limits::{COPIED_BYTES_MAX, ROUTED_PER_TURN_MAX};
 
 /// The bytes of stored input that cost as much as one routed message. A turn then converts as much
@@ -86,6 +86,34 @@ impl TurnBudget {
         }
     }
 
+    /// Publishes a message of the turn's input.
+    #[inline]
+    pub(crate) fn publish(&mut self, fan_out: FanOut<'_>, broker: &mut impl Broker) {
+        if fan_out.len() > 1 {
+            self.publish_within(fan_out, copied_bytes_max(broker), broker);
+        } else {
+            fan_out.publish_at_once(broker);
+        }
+    }
+
+    /// Offers the node a message whose copies exceed `bytes_max`. If it takes that, the turn ends.
+    pub(crate) fn publish_within(
+        &mut self,
+        fan_out: FanOut<'_>,
+        bytes_max: usize,
+        broker: &mut impl Broker,
+    ) {
+        let sections = broker.sections();
+        // The queues share a body by reference, so that does not count.
+        let bytes_each = fan_out.record.stored_len() + sections.as_bytes().len();
+        let bytes = fan_out.len() * bytes_each + growth(fan_out.record, sections, fan_out.copies);
+        if fan_out.len() > 1 && bytes > bytes_max && broker.defer_fan_out(fan_out, bytes) {
+            self.end_turn();
+        } else {
+            fan_out.publish_at_once(broker);
+        }
+    }
+
     #[inline]
     fn room_for_copies(&self, broker: &impl Broker) -> usize {
         copied_bytes_max(broker).saturating_sub(self.copied_bytes)
@@ -116,11 +144,7 @@ pub(crate) fn fan_out_bytes(
 }
 
 /// Returns the bytes that the actions of rules add to their copies.
-pub(crate) fn growth(
-    record: &NewRecord<'_>,
-    sections: Sections<'_>,
-    copies: &[PlannedCopy],
-) -> usize {
+fn growth(record: &NewRecord<'_>, sections: Sections<'_>, copies: &[PlannedCopy]) -> usize {
     copies.iter().map(|copy| copy.growth(record.properties, sections)).sum()
 }
 

@@ -24,12 +24,11 @@ use leveret_model::{
 use smallvec::SmallVec;
 
 use super::Publisher;
-use super::fan_out::FanOut;
 use super::message::message_ttl;
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::route::route_deferred_at;
 use super::staged::{StagedMessages, StagedRoute};
-use crate::broker::{Broker, Report, Screening};
+use crate::broker::{Broker, FanOut, Report, Screening};
 use crate::client::ClientState;
 use crate::stats::ExchangeIndex;
 use crate::turn_budget::fan_out_bytes;
@@ -427,7 +426,7 @@ fn publish_one<B: Broker>(
         confirm = broker.track(ticket, n_queues, confirm);
     }
     let fan_out = FanOut { record: &record, queues: &found.queues, copies: &found.copies, confirm };
-    fan_out.publish_within(bytes_max, &mut client.budget, broker);
+    client.budget.publish_within(fan_out, bytes_max, broker);
     let bytes = fan_out_bytes(&record, stored.sections(), found.queues.len(), &found.copies);
     bytes.max(record.body.len())
 }

@@ -12,14 +12,13 @@ use leveret_model::{
 };
 use smallvec::SmallVec;
 
-use super::fan_out::FanOut;
 use super::message::{self, Message, REPLY_PREFIX};
 use super::outcomes::{PublishOutcome, RefusalReason};
 use super::{
     CheckedProperties, PublishContext, PublishHooks, Publisher, Staged, TopicKeys, route_key,
 };
 use crate::access::Access;
-use crate::broker::{Broker, Report, Screening, Watchers};
+use crate::broker::{Broker, FanOut, Report, Screening, Watchers};
 use crate::client::{ClientState, Scratch};
 use crate::error::PublishError;
 use crate::route_cache::RouteCache;
@@ -184,7 +183,7 @@ impl Publisher {
             confirm = context.broker.track(ticket, all.len(), confirm);
         }
         let fan_out = FanOut { record, queues: targets, copies, confirm };
-        fan_out.publish(&mut context.client.budget, context.broker);
+        context.client.budget.publish(fan_out, context.broker);
     }
 
     /// Enqueues a message whose only target is the internal queue of a delayed-message exchange.

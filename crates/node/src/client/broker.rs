@@ -464,13 +464,15 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn delays_close(&mut self, channel: ChannelKey) -> bool {
         self.flush();
+        let is_copying = self.has_deferred_fan_out();
         let Some((_, mail)) = &mut self.turn.local else { unreachable!("a connection runs it") };
-        if mail.waiting_close.is_none() && self.services.origin.publishes().holds_back(self.handle)
+        if mail.waiting_close.is_none()
+            && (is_copying || self.services.origin.publishes().holds_back(self.handle))
         {
             mail.waiting_close = Some(channel);
         }
         // The proxy keeps the publishes of a client that no longer awaits the answer.
-        mail.waiting_close.is_some() && !self.handle.presence.has_left()
+        is_copying || (mail.waiting_close.is_some() && !self.handle.presence.has_left())
     }
 
     fn is_in_local_log(&mut self, queue: QueueId) -> bool {

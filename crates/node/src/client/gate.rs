@@ -88,7 +88,9 @@ impl PublishGate {
         if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE) && !is_copying {
             let is_light = connection.counters().messages.publish > 0 && !is_heavy();
             let may_pass = is_light && !memory.exceeds_share(MemoryUse::FanOuts, 1);
-            if !may_pass && may_stop(connection, handle, state) {
+            // On a full disk they make no progress, until a new consumer frees it.
+            let is_disk_full = state.letter_throttle().is_disk_exhausted();
+            if !may_pass && !is_disk_full && may_stop(connection, handle, state) {
                 return true;
             }
         }

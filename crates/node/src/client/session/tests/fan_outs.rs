@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Body, NewRecord, QueueId, Value};
+use leveret_engine::{Body, ChannelKey, NewRecord, QueueId, Value};
 use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
@@ -224,6 +224,19 @@ fn copies_outlast_a_stall_without_a_heartbeat_timeout() {
     wide.client.session.handle.unconfirmed.release(64 * MIB);
     wide.finish();
     assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
+}
+
+#[test]
+fn close_that_was_read_earlier_waits_for_the_copies() {
+    let mut wide = Wide::begun();
+    let channel =
+        ChannelKey { connection: wide.client.session.handle.id, number: 0, incarnation: 0 };
+    let is_delayed = |wide: &mut Wide| {
+        wide.client.session.turn(wide.node.now, |_, broker, _| broker.delays_close(channel))
+    };
+    assert!(is_delayed(&mut wide));
+    wide.finish();
+    assert!(!is_delayed(&mut wide));
 }
 
 #[test]

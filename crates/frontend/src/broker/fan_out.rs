@@ -1,11 +1,10 @@
 //! Passes a routed message to all its queues. Hot path.
 
 use leveret_model::exchange::rules::PlannedCopy;
-use leveret_model::record::sections::{Sections, SectionsBuf};
+use leveret_model::record::sections::SectionsBuf;
 use leveret_model::{ChannelKey, NewRecord, QueueId};
 
-use crate::broker::Broker;
-use crate::turn_budget::{TurnBudget, copied_bytes_max, growth};
+use super::Broker;
 
 /// A routed message and its destinations.
 #[derive(Clone, Copy, Debug)]
@@ -21,31 +20,6 @@ pub struct FanOut<'a> {
 }
 
 impl FanOut<'_> {
-    /// Publishes the message as part of a turn's input.
-    #[inline]
-    pub(crate) fn publish(self, budget: &mut TurnBudget, broker: &mut impl Broker) {
-        if self.len() > 1 {
-            self.publish_within(copied_bytes_max(broker), budget, broker);
-        } else {
-            self.publish_at_once(broker);
-        }
-    }
-
-    /// Offers the node a message whose copies exceed `bytes_max`. If it takes that, the turn ends.
-    pub(crate) fn publish_within(
-        self,
-        bytes_max: usize,
-        budget: &mut TurnBudget,
-        broker: &mut impl Broker,
-    ) {
-        let bytes = self.bytes(broker.sections());
-        if self.len() > 1 && bytes > bytes_max && broker.defer_fan_out(self, bytes) {
-            budget.end_turn();
-        } else {
-            self.publish_at_once(broker);
-        }
-    }
-
     /// Makes all copies now.
     #[inline]
     pub fn publish_at_once(self, broker: &mut impl Broker) {
@@ -57,14 +31,9 @@ impl FanOut<'_> {
         }
     }
 
-    /// Returns the size of all copies, without a body that they share by reference.
-    fn bytes(self, sections: Sections<'_>) -> usize {
-        let bytes_each = self.record.stored_len() + sections.as_bytes().len();
-        self.len() * bytes_each + growth(self.record, sections, self.copies)
-    }
-
+    /// Returns the number of its queues and copies.
     #[inline]
-    fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         self.queues.len() + self.copies.len()
     }
 }
