@@ -196,7 +196,8 @@ impl Vhost {
             Index::Direct(index) => index.n_keys().saturating_sub(1),
             _ => 0,
         };
-        entry.outgoing.len() - n_other_keys + if entry.leads_on() { ONWARD_QUEUES } else { 0 }
+        let leads_on = entry.n_to_exchanges > 0 || entry.meta.alternate.is_some();
+        entry.outgoing.len() - n_other_keys + if leads_on { ONWARD_QUEUES } else { 0 }
     }
 
     /// Returns the bindings to an exchange.

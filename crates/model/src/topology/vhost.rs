@@ -117,13 +117,6 @@ pub(super) struct ExchangeEntry {
     pub(super) watches: Watches,
 }
 
-impl ExchangeEntry {
-    /// Returns whether a message can go from it to another exchange.
-    pub(super) fn leads_on(&self) -> bool {
-        self.n_to_exchanges > 0 || self.meta.alternate.is_some()
-    }
-}
-
 impl Vhost {
     pub(super) fn new(info: VhostInfo, rule_reader: &'static dyn RuleReader) -> Self {
         Self {

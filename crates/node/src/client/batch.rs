@@ -134,6 +134,12 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
+    /// Returns whether a message has yet to reach some of its queues.
+    #[inline]
+    pub(super) fn is_copying(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     /// Adds a message for `queue`.
     #[inline]
     pub(crate) fn publish(

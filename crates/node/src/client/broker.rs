@@ -133,9 +133,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         let vhost = self.handle.opened_vhost();
         let mut record = *fan_out.record;
         let tracked;
-        if let Body::Shared(body) = record.body
-            && body.len() > UNCOUNTED_BYTES_MAX
-        {
+        if let Some(body) = large_body(fan_out.record) {
             tracked = memory.track_in(vhost, body.clone());
             record.body = Body::Shared(&tracked);
         }
@@ -341,11 +339,9 @@ impl Broker for NodeBroker<'_, '_> {
         if self.has_deferred_fan_out() && self.defer_if_behind(queue, record, confirm) {
             return;
         }
-        match record.body {
-            Body::Shared(body) if body.len() > UNCOUNTED_BYTES_MAX => {
-                self.publish_large(queue, record, body, confirm);
-            }
-            _ => self.add_to_batch(queue, record, confirm),
+        match large_body(record) {
+            Some(body) => self.publish_large(queue, record, body, confirm),
+            None => self.add_to_batch(queue, record, confirm),
         }
     }
 
@@ -361,7 +357,7 @@ impl Broker for NodeBroker<'_, '_> {
 
     #[inline]
     fn has_deferred_fan_out(&self) -> bool {
-        !self.batches.deferred.is_empty()
+        self.batches.is_copying()
     }
 
     fn sections(&self) -> Sections<'_> {
@@ -559,6 +555,15 @@ struct ChannelWaker {
 impl Wake for ChannelWaker {
     fn wake(self: Arc<Self>) {
         self.handle.mailbox.post(Event::Answer { channel: self.channel, answer: Answer::Noted });
+    }
+}
+
+/// Returns the body if it needs a charge of its own.
+#[inline]
+fn large_body<'a>(record: &NewRecord<'a>) -> Option<&'a Bytes> {
+    match record.body {
+        Body::Shared(body) if body.len() > UNCOUNTED_BYTES_MAX => Some(body),
+        _ => None,
     }
 }
 

@@ -162,10 +162,8 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[inline]
     pub fn note_output(&mut self, now: Timestamp) {
-        let budget = self.services.state.memory();
-        if let Err(error) = self.memory.note_output(budget, &mut self.out, now) {
-            self.close_for_memory(error, now);
-        }
+        let counted = self.memory.note_output(self.services.state.memory(), &mut self.out, now);
+        self.close_on_error(counted, now);
     }
 
     /// Like [`Self::note_output`], for output of any size that could not be written.
@@ -174,10 +172,8 @@ impl<P: Protocol> ClientSession<P> {
         if !self.out.holds_memory() {
             return self.note_output(now);
         }
-        let budget = self.services.state.memory();
-        if let Err(error) = self.memory.count_output(budget, &mut self.out, now) {
-            self.close_for_memory(error, now);
-        }
+        let counted = self.memory.count_output(self.services.state.memory(), &mut self.out, now);
+        self.close_on_error(counted, now);
     }
 
     #[inline]
@@ -201,14 +197,15 @@ impl<P: Protocol> ClientSession<P> {
             waker,
             now,
         };
-        if let Err(error) = self.memory.reserve(Budgets::of(&self.services.state), reader) {
-            self.close_for_memory(error, now);
-        }
+        let reserved = self.memory.reserve(Budgets::of(&self.services.state), reader);
+        self.close_on_error(reserved, now);
     }
 
-    #[cold]
-    fn close_for_memory(&mut self, error: MemoryError, now: Timestamp) {
-        if self.is_open() {
+    #[inline]
+    fn close_on_error(&mut self, result: Result<(), MemoryError>, now: Timestamp) {
+        if let Err(error) = result
+            && self.is_open()
+        {
             self.services.state.memory().closes().add(error.reason());
             self.handle_events(vec![Event::resource_close(error.to_string())], now);
         }
@@ -338,7 +335,7 @@ impl<P: Protocol> ClientSession<P> {
             closes.for_each(|close| self.held_close.hold(close));
             return self.handle_events(events, now);
         }
-        if !self.batches.deferred.is_empty() {
+        if self.batches.is_copying() {
             self.turn(now, |_, broker, _| broker.end_fan_outs());
         }
         if self.services.state.connections().is_shutting_down() {
@@ -349,7 +346,7 @@ impl<P: Protocol> ClientSession<P> {
 
     fn delays_close(&self, now: Timestamp) -> bool {
         self.held_close.must_wait(now)
-            && (self.connection.has_buffered_input() || !self.batches.deferred.is_empty())
+            && (self.connection.has_buffered_input() || self.batches.is_copying())
             && self.services.state.is_current(now)
     }
 
@@ -357,7 +354,7 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[inline]
     pub fn awaits_turn(&self) -> bool {
-        !self.local.awaiting_turn.is_empty() || !self.batches.deferred.is_empty()
+        !self.local.awaiting_turn.is_empty() || self.batches.is_copying()
     }
 
     /// Returns whether publishes wait for room on any node. That time does not count for a close.
@@ -401,7 +398,7 @@ impl<P: Protocol> ClientSession<P> {
         }
         if self.is_gate_closed() || self.services.state.letter_throttle().is_disk_exhausted() {
             self.pause.begin_at_gate(self.handle.id, now);
-        } else if !self.batches.deferred.is_empty() {
+        } else if self.batches.is_copying() {
             self.note_continued(now);
             self.turn(now, |_, broker, _| broker.continue_fan_out());
         } else if let Some(channel) = self.take_awaited_turn(waker) {
@@ -430,7 +427,7 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn is_gate_closed(&self) -> bool {
-        let is_copying = !self.batches.deferred.is_empty();
+        let is_copying = self.batches.is_copying();
         self.gate.is_closed(&self.connection, is_copying, &self.handle, &self.services.state)
     }
 
@@ -580,7 +577,7 @@ impl<P: Protocol> ClientSession<P> {
 
     fn can_resume_input(&self) -> bool {
         // With a wide fan-out, the messages of one read can fill the memory.
-        let must_wait = || !self.pause.is_over(self.now) || !self.batches.deferred.is_empty();
+        let must_wait = || !self.pause.is_over(self.now) || self.batches.is_copying();
         let is_throttled = || must_wait() && self.connection.has_buffered_input();
         self.connection.has_deferred_input()
             && !self.out.has_too_many_responses()

@@ -303,15 +303,11 @@ pub(super) fn scan_store(
         })?;
     }
     let mut bodies = ReplayedBodies::default();
-    store.records(&mut |gcn, record| match replay_record(
-        gcn,
-        record,
-        &mut bodies,
-        &mut scan.queues,
-    ) {
-        Ok(queues) => each_record(gcn, record.len() as u64, queues),
-        Err(what) => {
-            failed.get_or_insert(RecoveryError::Record { gcn, what });
+    store.records(&mut |gcn, record| {
+        let replayed = replay_record(gcn, record, &mut bodies, &mut scan.queues);
+        match replayed {
+            Ok(queues) => each_record(gcn, record.len() as u64, queues),
+            Err(what) => _ = failed.get_or_insert(RecoveryError::Record { gcn, what }),
         }
     })?;
     failed.map_or(Ok(scan), Err)

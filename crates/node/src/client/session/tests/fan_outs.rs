@@ -60,6 +60,16 @@ impl Wide {
         self.queues.iter().map(|queue| n_ready(&self.node, *queue) as usize).sum()
     }
 
+    fn get_two_from_last_queue(&mut self) {
+        for _ in 0..2 {
+            self.client.method(1, (60, 70), b"\0\0\x01v\x01");
+        }
+    }
+
+    fn bodies(&self) -> Vec<&[u8]> {
+        self.client.received.iter().map(|it| it.body.as_slice()).collect()
+    }
+
     /// Lets the disk catch up and runs the session. Returns the number of new copies.
     fn step(&mut self) -> usize {
         let before = self.n_copies();
@@ -106,16 +116,13 @@ fn later_input_follows_all_copies() {
     let mut wide = Wide::new();
     wide.publish(b"first");
     wide.client.publish_body(("", "v"), &[], None, b"second");
-    for _ in 0..2 {
-        wide.client.method(1, (60, 70), b"\0\0\x01v\x01");
-    }
+    wide.get_two_from_last_queue();
     assert_eq!([wide.step(), wide.step(), wide.step()], [2, 2, 2]);
     wide.node.sync();
     wide.client.flush(wide.node.now);
     wide.node.sync();
     wide.client.flush(wide.node.now);
-    let bodies = Vec::from_iter(wide.client.received.iter().map(|it| it.body.as_slice()));
-    assert_eq!(bodies, [&b"first"[..], b"second"]);
+    assert_eq!(wide.bodies(), [&b"first"[..], b"second"]);
 }
 
 #[test]
@@ -173,12 +180,9 @@ fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
     });
     assert_eq!((n_ready(&wide.node, other), wide.n_copies()), (1, 2));
     wide.finish();
-    for _ in 0..2 {
-        wide.client.method(1, (60, 70), b"\0\0\x01v\x01");
-    }
+    wide.get_two_from_last_queue();
     wide.client.flush(wide.node.now);
-    let bodies = Vec::from_iter(wide.client.received.iter().map(|it| it.body.as_slice()));
-    assert_eq!(bodies, [&b"first"[..], b"own"]);
+    assert_eq!(wide.bodies(), [&b"first"[..], b"own"]);
 }
 
 #[test]
