@@ -41,7 +41,7 @@ use crate::executor::QueueExecutor;
 use crate::metadata::MetadataApplier;
 use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
 use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
-use crate::routing::Router;
+use crate::routing::{Remainder, Router};
 use crate::state::{ConnectionHandle, Endpoints, NodeState, Peers};
 use crate::stats::{MANAGEMENT_PEER, Stats};
 use crate::views::NamedConfig;
@@ -161,11 +161,16 @@ impl ClientServices {
     }
 
     /// Unregisters a closed connection after its session has released its messages and consumers,
-    /// and deletes its exclusive queues.
-    pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
+    /// deletes its exclusive queues, and leaves the `remainders` of its fan-outs to the node.
+    pub(crate) fn disconnected(
+        &self,
+        handle: &Arc<ConnectionHandle>,
+        remainders: Vec<Remainder>,
+        now: Timestamp,
+    ) {
         self.state.connections().remove(handle.id);
         self.state.queue_watchers().forget(handle.id);
-        self.origin.publishes().end_producers_of(handle, now);
+        self.router.copier().finish_publishes_of(handle, remainders, now);
         self.origin.locks().on_disconnect(handle.id, now);
         self.auth.admission().release(handle.id);
         self.stats.connections().add(handle);

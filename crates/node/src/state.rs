@@ -88,7 +88,7 @@ pub(crate) use self::consumer::{
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
-pub(crate) use self::fan_outs::{FanOut, Recipient};
+pub(crate) use self::fan_outs::{ClosedPublisher, FanOut, Recipient};
 pub(crate) use self::histories::HistoryReading;
 pub(crate) use self::ids::{
     IdMap, attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,

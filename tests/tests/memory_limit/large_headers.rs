@@ -1,14 +1,19 @@
 //! Tests messages whose headers, which each queue copies, do not fit the memory.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::{Client, Outgoing, arguments, queue};
 use serde_json::json;
 
 use super::nodes::Nodes;
+use super::wire::{mqtt_packet, open_socket};
 use super::{PERSISTENT, SMALL_LIMIT, await_lengths, bind_widely};
 
 const N_QUEUES: usize = 2500;
 const HEADER_BYTES: usize = 120_000;
+const SHOVEL_PATH: &str = "/api/parameters/shovel/%2f/s";
 
 fn message_for(exchange: &str, key: &str) -> Outgoing {
     let mut headers = Vec::new();
@@ -19,6 +24,10 @@ fn message_for(exchange: &str, key: &str) -> Outgoing {
         ..PropertiesWriter::default()
     };
     Outgoing::new(exchange, key, Vec::new()).with(&properties)
+}
+
+fn await_first_copy(nodes: &Nodes) {
+    await_lengths(&mut Client::connect(nodes.brokers()[0]), &["q0".to_owned()], 1);
 }
 
 fn await_messages(nodes: &Nodes, n: u32) {
@@ -78,12 +87,56 @@ fn http_publish_is_answered_after_the_last_step() {
 }
 
 #[test]
-fn deleted_shovel_finishes_the_message_that_its_source_has_given_up() {
+fn message_of_an_mqtt_client_that_is_taken_over_reaches_all_queues() {
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let path = "/api/bindings/%2f/e/amq.topic/e/amq.fanout";
+    assert_eq!(nodes.http().request("POST", path, r#"{"routing_key": "t"}"#).0, 201);
+    // MQTT allows only 64 KiB of properties.
+    let value = vec![b'n'; HEADER_BYTES / 2];
+    let user_property = [b"\x26\0\x01a", &(value.len() as u16).to_be_bytes()[..], &value];
+    // The properties have their length before them, as a packet does after its first byte.
+    let properties = mqtt_packet(0, &user_property);
+    let mut first = connect_mqtt_5(&nodes);
+    first.write_all(&mqtt_packet(0x30, &[b"\0\x01t", &properties[1..]])).unwrap();
+    await_first_copy(&nodes);
+    let _successor = connect_mqtt_5(&nodes);
+    await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
+
+/// Connects with a clean session, and always with the same client id.
+fn connect_mqtt_5(nodes: &Nodes) -> TcpStream {
+    let mut socket = open_socket(nodes.first().mqtt);
+    socket.write_all(&mqtt_packet(0x10, &[b"\0\x04MQTT\x05\x02\0\0\0\0\x01a"])).unwrap();
+    let mut connack = [0; 4];
+    socket.read_exact(&mut connack).unwrap();
+    assert_eq!((connack[0], connack[3]), (0x20, 0));
+    socket
+}
+
+#[test]
+fn deleted_shovel_finishes_the_message_that_its_source_has_given_up() {
+    let Some(nodes) = begin_to_shovel() else { return };
+    assert_eq!(nodes.http().request("DELETE", SHOVEL_PATH, "").0, 204);
+    await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn shutdown_finishes_the_message_that_the_source_of_a_shovel_has_given_up() {
+    let Some(nodes) = begin_to_shovel() else { return };
+    await_messages(&nodes.restart(), 1);
+}
+
+/// Returns a node whose shovel has brought a message to the first of its queues.
+fn begin_to_shovel() -> Option<Nodes> {
+    let nodes = Nodes::start(1, SMALL_LIMIT)?;
     bind_widely(&nodes, N_QUEUES);
     let mut client = Client::connect(nodes.brokers()[0]);
     client.declare_durable(1, "source", arguments([]));
     client.publish(1, &message_for("", "source"));
+    client.close();
     let shovel = json!({"value": {
         "src-uri": "amqp://",
         "src-queue": "source",
@@ -91,10 +144,7 @@ fn deleted_shovel_finishes_the_message_that_its_source_has_given_up() {
         "dest-exchange": "amq.fanout",
         "ack-mode": "no-ack",
     }});
-    let path = "/api/parameters/shovel/%2f/s";
-    assert_eq!(nodes.http().request("PUT", path, &shovel.to_string()).0, 201);
-    await_lengths(&mut client, &["q0".to_owned()], 1);
-    assert_eq!(nodes.http().request("DELETE", path, "").0, 204);
-    await_messages(&nodes, 1);
-    nodes.check_peaks();
+    assert_eq!(nodes.http().request("PUT", SHOVEL_PATH, &shovel.to_string()).0, 201);
+    await_first_copy(&nodes);
+    Some(nodes)
 }

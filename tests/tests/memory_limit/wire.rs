@@ -274,16 +274,7 @@ impl Mqtt {
 impl Publisher for Mqtt {
     fn encode(&mut self, bodies: &[Vec<u8>]) -> Vec<u8> {
         let topic_len = (self.topic.len() as u16).to_be_bytes();
-        let parts: [&[u8]; 4] = [&topic_len, self.topic.as_bytes(), &[0, 1], &bodies[0]];
-        let mut out = vec![0x32];
-        let mut remaining: usize = parts.iter().map(|part| part.len()).sum();
-        while remaining >= 0x80 {
-            out.push(remaining as u8 | 0x80);
-            remaining >>= 7;
-        }
-        out.push(remaining as u8);
-        parts.iter().for_each(|part| out.extend_from_slice(part));
-        out
+        mqtt_packet(0x32, &[&topic_len, self.topic.as_bytes(), &[0, 1], &bodies[0]])
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -295,6 +286,18 @@ impl Publisher for Mqtt {
         self.socket.read_exact(&mut puback).map_err(|error| error.to_string())?;
         if puback == [0x40, 2, 0, 1] { Ok(()) } else { Err(format!("{puback:?}")) }
     }
+}
+
+pub(super) fn mqtt_packet(first_byte: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let mut out = vec![first_byte];
+    let mut remaining: usize = parts.iter().map(|part| part.len()).sum();
+    while remaining >= 0x80 {
+        out.push(remaining as u8 | 0x80);
+        remaining >>= 7;
+    }
+    out.push(remaining as u8);
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+    out
 }
 
 struct Stomp {
@@ -338,7 +341,7 @@ impl Publisher for Stomp {
     }
 }
 
-fn open_socket(address: SocketAddr) -> TcpStream {
+pub(super) fn open_socket(address: SocketAddr) -> TcpStream {
     let socket = TcpStream::connect(address).unwrap();
     socket.set_nodelay(true).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();

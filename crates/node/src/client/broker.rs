@@ -38,6 +38,7 @@ use super::batch::{Batches, Push};
 use super::fan_out::DeferredFanOut;
 use super::flush::{count_acks, flush_publishes, flush_settles, source_of};
 use super::gate::{full_turn_bytes, turn_bytes_max};
+use crate::routing::Remainder;
 use crate::state::{AwaitedTurn, ConnectionHandle, Turn};
 use crate::stats::Sender;
 
@@ -100,16 +101,20 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }
     }
 
-    /// Finishes the fan-outs of an ending connection that fit one turn, and refuses the rest.
-    pub(super) fn end_fan_outs(&mut self) {
-        while let Some(fan_out) = self.batches.deferred.front()
-            && fan_out.remaining_bytes() <= copied_bytes_max(self)
-        {
-            self.continue_fan_out();
-        }
+    /// Takes what the queues still lack of the fan-outs of a connection that has ended.
+    pub(super) fn take_remainders(&mut self) -> Vec<Remainder> {
+        let mut remainders = Vec::new();
         for fan_out in std::mem::take(&mut self.batches.deferred) {
-            fan_out.remaining().for_each(|queue| self.refuse(queue, fan_out.confirm()));
+            let confirm = fan_out.confirm();
+            remainders.extend(fan_out.into_remainder(|queue| {
+                let cell = self.services.state.queues().get(queue);
+                if cell.is_none() {
+                    self.drop_for_deleted(queue, confirm);
+                }
+                cell
+            }));
         }
+        remainders
     }
 
     /// Defers a message that would overtake a deferred one in `queue`, and returns whether it has.
@@ -174,15 +179,18 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if self.sections.view().get(SectionKind::SEQUENCE).is_none() {
             return false;
         }
-        self.refuse(queue, confirm);
-        true
-    }
-
-    fn refuse(&mut self, queue: QueueId, confirm: Option<(ChannelKey, u64)>) {
         self.services.state.record_drop_in(queue, DropCause::Refused, 1, self.turn);
         if let Some((channel, first_tag)) = confirm {
             let refusal = Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Rejected };
             self.services.state.confirm_publisher(refusal, self.turn);
+        }
+        true
+    }
+
+    fn drop_for_deleted(&mut self, queue: QueueId, confirm: Option<(ChannelKey, u64)>) {
+        self.services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
+        if let Some(confirm) = confirm {
+            self.services.state.confirm_deleted(queue, confirm, self.turn);
         }
     }
 
@@ -202,12 +210,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }) {
             Push::Room => {}
             Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
-            Push::Gone => {
-                services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
-                if let Some((channel, tag)) = confirm {
-                    services.state.confirm_deleted(queue, (channel, tag), self.turn);
-                }
-            }
+            Push::Gone => self.drop_for_deleted(queue, confirm),
         }
     }
 

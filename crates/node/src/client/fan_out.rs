@@ -2,13 +2,20 @@
 //!
 //! Backpressure acts only between turns, and each queue has its own copy of the properties. The
 //! message therefore waits here once, and its connection's input waits until all queues have it.
+//! If the connection ends first, the rest joins the line of the node's own messages.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_engine::exchange::rules::PlannedCopy;
 use leveret_engine::record::sections::Sections;
-use leveret_engine::{Block, ChannelKey, QueueId};
+use leveret_engine::{Block, ChannelKey, ConfirmRun, QueueId};
 use leveret_frontend::FanOut;
 use leveret_frontend::memory::{Charge, untracked_bytes};
+
+use crate::routing::Remainder;
+use crate::state::{QueueCell, Recipient};
 
 /// The most bytes that one step copies. The store copies them several times more.
 const STEP_BYTES_MAX: usize = 1 << 20;
@@ -87,12 +94,22 @@ impl DeferredFanOut {
         self.queues[self.n_queues_served..].iter().copied().chain(copies)
     }
 
-    /// Returns the size of those copies.
-    pub(super) fn remaining_bytes(&self) -> usize {
-        let stored = self.block.record(0);
-        let copies = self.copies[self.n_copies_served..].iter();
-        let growth = copies.map(|copy| copy.growth(stored.properties(), stored.sections()));
-        self.remaining().count() * self.block.byte_len() + growth.sum::<usize>()
+    /// Returns those copies, unless `find` finds none of their queues.
+    pub(super) fn into_remainder(
+        self,
+        mut find: impl FnMut(QueueId) -> Option<Arc<QueueCell>>,
+    ) -> Option<Remainder> {
+        let run = |(channel, first_tag)| ConfirmRun { first_record: 0, n: 1, channel, first_tag };
+        let confirm = self.confirm.map(run);
+        let queues = self.queues[self.n_queues_served..].iter().map(|queue| (*queue, None));
+        let copies = self.copies.into_iter().skip(self.n_copies_served);
+        let mut recipients = VecDeque::new();
+        for (queue, copy) in queues.chain(copies.map(|copy| (copy.queue, Some(Box::new(copy))))) {
+            if let Some(cell) = find(queue) {
+                recipients.push_back(Recipient { cell, confirm, number: 0, copy });
+            }
+        }
+        (!recipients.is_empty()).then_some(Remainder { block: self.block, recipients })
     }
 
     pub(super) fn is_done(&self) -> bool {

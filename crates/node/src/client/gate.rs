@@ -90,7 +90,10 @@ impl PublishGate {
             let may_pass = is_light && !memory.exceeds_share(MemoryUse::FanOuts, 1);
             // On a full disk they make no progress, until a new consumer frees it.
             let is_disk_full = state.letter_throttle().is_disk_exhausted();
-            if !may_pass && !is_disk_full && may_stop(connection, handle, state) {
+            // They can outlast their connections, so in the end consumers stop too.
+            let stops_consumers = memory.used_for(MemoryUse::FanOuts) > 2 * memory.limits().total;
+            let stops = holds_much(handle, state) && (stops_consumers || !is_consumer(connection));
+            if !may_pass && !is_disk_full && stops {
                 return true;
             }
         }
@@ -106,15 +109,19 @@ impl PublishGate {
         let has_published = connection.counters().messages.publish > 0 || arriving() > 0;
         let n_budgets = if has_published { 1 } else { 2 };
         memory.used_for(MemoryUse::Unstored) > n_budgets * memory.limits().total
-            && may_stop(connection, handle, state)
+            && !is_consumer(connection)
+            && holds_much(handle, state)
     }
 }
 
-/// Returns whether a connection waits for the messages of others. A consumer does not, because its
-/// acks may be needed, and neither does a vhost that holds little.
-fn may_stop(connection: &impl Protocol, handle: &ConnectionHandle, state: &NodeState) -> bool {
+/// Returns whether a connection has received messages, so that its acks may be needed.
+fn is_consumer(connection: &impl Protocol) -> bool {
     let messages = connection.counters().messages;
+    messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack > 0
+}
+
+/// Returns whether a connection's vhost holds so much that it waits for the messages of others.
+fn holds_much(handle: &ConnectionHandle, state: &NodeState) -> bool {
     let memory = state.memory();
-    messages.deliver + messages.deliver_no_ack + messages.get + messages.get_no_ack == 0
-        && handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
+    handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
 }

@@ -335,9 +335,6 @@ impl<P: Protocol> ClientSession<P> {
             closes.for_each(|close| self.held_close.hold(close));
             return self.handle_events(events, now);
         }
-        if self.batches.is_copying() {
-            self.turn(now, |_, broker, _| broker.end_fan_outs());
-        }
         if self.services.state.connections().is_shutting_down() {
             self.silence.start_if_idle(&mut self.connection, now);
         }
@@ -626,15 +623,14 @@ impl<P: Protocol> ClientSession<P> {
     /// Cleans up after the socket has closed: requeues unacked messages and deletes exclusive
     /// queues.
     pub fn disconnect(&mut self, now: Timestamp) {
-        let was_open = self.was_open;
         self.note_client_left(now);
         // Buffered input may be waiting for a response that has arrived meanwhile.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
         self.handle_events(events, now);
-        self.turn(now, |connection, broker, _| {
-            broker.end_fan_outs();
+        let remainders = self.turn(now, |connection, broker, _| {
             connection.closed(now, broker);
+            broker.take_remainders()
         });
         self.services.origin.requests().forget_requests_of(&self.handle);
         errands::serve_lock_calls(std::mem::take(&mut self.mail.lock_calls), self, now);
@@ -645,9 +641,9 @@ impl<P: Protocol> ClientSession<P> {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         self.ready.requeue_unwritten(&self.out, &self.services, &mut turn);
         let end = self.connection.end();
-        self.services.events.connection_ended(&self.handle, &end, was_open, &mut turn);
+        self.services.events.connection_ended(&self.handle, &end, self.was_open, &mut turn);
         self.services.dispatcher.finish(&mut turn);
-        self.services.disconnected(&self.handle, now);
+        self.services.disconnected(&self.handle, remainders, now);
     }
 
     fn discard_output(&mut self, now: Timestamp) {

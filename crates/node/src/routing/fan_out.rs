@@ -1,23 +1,31 @@
 //! Copies a routed message to its queues: at once, or in steps as the node has room.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_engine::queue::Attempt;
 use leveret_engine::record::send_id::SendId;
-use leveret_engine::{Block, ConfirmRun, PublishBatch, QueueId};
-use leveret_frontend::memory::untracked_bytes;
+use leveret_engine::{Block, ConfirmRun, PublishBatch, QueueId, Timestamp};
+use leveret_frontend::memory::{MemoryUse, untracked_bytes};
 use smallvec::SmallVec;
 
 use super::{InternalMessage, RETRY_MS, Targets};
 use crate::proxy::OriginProxy;
 use crate::state::{
-    AT_ONCE, FanOut, LetterRoom, NodeState, QueueCell, Recipient, Service, Timer, Turn,
+    AT_ONCE, ClosedPublisher, ConnectionHandle, FanOut, LetterRoom, NodeState, QueueCell,
+    Recipient, Service, Timer, Turn,
 };
 
 /// The time between two looks at the queues whose copies are set aside, in milliseconds.
 const SET_ASIDE_RETRY_MS: u64 = 100;
 
-/// Publishes the copies of the node's own messages.
+/// A client's message, and the copies that were not made when its connection closed.
+pub(crate) struct Remainder {
+    pub(crate) block: Block,
+    pub(crate) recipients: VecDeque<Recipient>,
+}
+
+/// Publishes the copies of the node's own messages, and those that closed connections have left.
 pub(crate) struct Copier {
     state: Arc<NodeState>,
     origin: Arc<OriginProxy>,
@@ -47,11 +55,49 @@ impl Copier {
         let recipients = targets.into_recipients(confirm_for);
         if must_wait {
             let recipients = recipients.into_vec().into();
-            line.push(FanOut { block: block.clone(), id, attempt, recipients });
-            return self.state.timers().arm(Timer::FanOuts, &line.armed, Some(AT_ONCE));
+            let block = block.clone();
+            return self.enqueue(FanOut { block, id, attempt, publisher: None, recipients });
         }
         for to in &recipients {
-            self.publish(&to.cell, block_for(to, block, id), to.confirm, attempt, turn);
+            self.publish(&to.cell, None, block_for(to, block, id), to.confirm, attempt, turn);
+        }
+    }
+
+    /// Makes the remaining copies of a closed connection in steps, and then ends its producers.
+    pub(crate) fn finish_publishes_of(
+        &self,
+        handle: &Arc<ConnectionHandle>,
+        remainders: Vec<Remainder>,
+        now: Timestamp,
+    ) {
+        if remainders.is_empty() {
+            return self.origin.publishes().end_producers_of(handle, now);
+        }
+        let size = |it: &Remainder| {
+            untracked_bytes(&it.block) + it.recipients.capacity() * size_of::<Recipient>()
+        };
+        let bytes = remainders.iter().map(size).sum();
+        let memory = self.state.memory();
+        let _charge = memory.charge_in(handle.opened_vhost(), MemoryUse::FanOuts, bytes);
+        let publisher = Arc::new(ClosedPublisher { handle: Arc::clone(handle), _charge });
+        let attempt = handle.attempt();
+        for Remainder { block, recipients } in remainders {
+            let publisher = Some(Arc::clone(&publisher));
+            self.enqueue(FanOut { block, id: None, attempt, publisher, recipients });
+        }
+        self.release(publisher, now);
+    }
+
+    fn enqueue(&self, fan_out: FanOut) {
+        let line = self.state.fan_outs();
+        line.push(fan_out);
+        self.state.timers().arm(Timer::FanOuts, &line.armed, Some(AT_ONCE));
+    }
+
+    /// Ends the producers of a closed connection, unless the line has further messages of it.
+    fn release(&self, publisher: Arc<ClosedPublisher>, now: Timestamp) {
+        if let Some(last) = Arc::into_inner(publisher) {
+            self.origin.publishes().end_producers_of(&last.handle, now);
         }
     }
 
@@ -67,6 +113,8 @@ impl Copier {
             && let Some(mut fan_out) = line.take()
         {
             line.set_aside(&mut fan_out, |queue| self.is_unavailable(queue), self.state.memory());
+            let publisher = fan_out.publisher.clone();
+            let handle = publisher.as_ref().map(|it| &it.handle);
             let mut n_served = 0;
             while self.may_copy_more(bytes)
                 && let Some(to) = fan_out.recipients.get(n_served)
@@ -74,11 +122,14 @@ impl Copier {
                 n_served += 1;
                 let block = block_for(to, &fan_out.block, fan_out.id);
                 bytes += block.byte_len();
-                self.publish(&to.cell, block, to.confirm, fan_out.attempt, turn);
+                self.publish(&to.cell, handle, block, to.confirm, fan_out.attempt, turn);
             }
             // A source must learn of a refusal before its next letter may leave.
             self.state.finish(turn);
             line.put_back(fan_out, n_served);
+            if let Some(publisher) = publisher {
+                self.release(publisher, turn.now);
+            }
         }
         if line.is_empty() {
             return;
@@ -100,6 +151,7 @@ impl Copier {
     pub(super) fn publish(
         &self,
         cell: &Arc<QueueCell>,
+        publisher: Option<&Arc<ConnectionHandle>>,
         block: Block,
         confirm: Option<ConfirmRun>,
         attempt: Attempt,
@@ -107,7 +159,7 @@ impl Copier {
     ) {
         self.state.journal().pressure().note_published(untracked_bytes(&block));
         let incoming = PublishBatch { block, confirms: SmallVec::from_iter(confirm) };
-        self.origin.publish(cell, None, incoming, attempt, turn);
+        self.origin.publish(cell, publisher, incoming, attempt, turn);
     }
 
     /// Returns whether a step that has copied `bytes` may go on.

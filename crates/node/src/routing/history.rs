@@ -119,7 +119,7 @@ impl Router {
         let Destination::Exchange(name) = &replay.binding.destination else {
             let cell = replay.queue.and_then(|id| self.state.queues().get(id));
             let Some(cell) = cell else { return SmallVec::new() };
-            self.copier.publish(&cell, block, None, Attempt::Final, turn);
+            self.copier.publish(&cell, None, block, None, Attempt::Final, turn);
             return SmallVec::from_iter([cell.id]);
         };
         let keys = retained.routing_keys();

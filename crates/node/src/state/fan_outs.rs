@@ -1,4 +1,5 @@
-//! The node's own messages whose copies reach their queues in steps.
+//! The messages whose copies reach their queues in steps, and that no connection holds: the node's
+//! own, and those of connections that have closed.
 //!
 //! Each queue has its own copy of a message's properties, so all of them can exceed the memory. A
 //! message waits here once, with the list of its queues. Its confirms are merely late, like those
@@ -17,6 +18,7 @@ use leveret_engine::{Block, ConfirmRun, QueueId};
 use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse, untracked_bytes};
 use parking_lot::Mutex;
 
+use super::connections::ConnectionHandle;
 use super::ids::IdMap;
 use super::queues::QueueCell;
 use super::timers::Armed;
@@ -31,11 +33,21 @@ pub(crate) struct Recipient {
     pub(crate) copy: Option<Box<PlannedCopy>>,
 }
 
+/// A closed connection with messages in the line.
+pub(crate) struct ClosedPublisher {
+    /// The copies are published in its name, so that they follow its earlier messages.
+    pub(crate) handle: Arc<ConnectionHandle>,
+    /// Counts the messages and their recipients.
+    pub(crate) _charge: Charge,
+}
+
 /// A message that some of its queues still lack.
 pub(crate) struct FanOut {
     pub(crate) block: Block,
     pub(crate) id: Option<SendId>,
     pub(crate) attempt: Attempt,
+    /// `None` for a message of the node.
+    pub(crate) publisher: Option<Arc<ClosedPublisher>>,
     pub(crate) recipients: VecDeque<Recipient>,
 }
 
@@ -118,7 +130,8 @@ impl FanOutLine {
         fan_out.recipients = others;
         let bytes = untracked_bytes(&fan_out.block) + recipients.len() * size_of::<Recipient>();
         let charge = memory.charge(MemoryUse::Unstored, bytes);
-        let part = FanOut { block: fan_out.block.clone(), recipients, ..*fan_out };
+        let (block, publisher) = (fan_out.block.clone(), fan_out.publisher.clone());
+        let part = FanOut { block, publisher, recipients, ..*fan_out };
         let mut inner = self.inner.lock();
         self.n_set_aside.fetch_add(part.recipients.len(), Ordering::AcqRel);
         inner.set_aside_queues.extend(queues);

@@ -331,7 +331,7 @@ impl Client {
     /// Drops the connection without a close handshake.
     pub(crate) fn leave(self) {
         self.node.origin().requests().forget_requests_of(&self.handle);
-        self.node.clients().disconnected(&self.handle, self.now);
+        self.node.clients().disconnected(&self.handle, Vec::new(), self.now);
     }
 
     pub(crate) fn accepted(&self) -> Vec<u64> {

@@ -126,15 +126,13 @@ impl Drop for LinkSession {
     fn drop(&mut self) {
         let unfinished = self.0.take().filter(|it| !it.is_finished() && !std::thread::panicking());
         let (Some(mut driver), Ok(runtime)) = (unfinished, Handle::try_current()) else { return };
-        let mut delay = Box::pin(tokio::time::sleep(HANG_UP_DELAY));
-        runtime.spawn(poll_fn(move |cx| {
+        let finish = poll_fn(move |cx| {
             if driver.poll_turn(cx) {
                 cx.waker().wake_by_ref();
             }
-            // The source may have given up a message that only some of its queues have.
-            let is_late = delay.as_mut().poll(cx).is_ready() && !driver.session.awaits_turn();
-            if driver.is_finished() || is_late { Poll::Ready(()) } else { Poll::Pending }
-        }));
+            if driver.is_finished() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        runtime.spawn(async { tokio::time::timeout(HANG_UP_DELAY, finish).await });
     }
 }
 
@@ -179,8 +177,7 @@ impl Driver {
     }
 
     fn is_finished(&self) -> bool {
-        self.connected.is_none()
-            || (self.session.protocol().is_flushed() && !self.session.awaits_turn())
+        self.connected.is_none() || self.session.protocol().is_flushed()
     }
 
     /// Requeues the unacknowledged messages and deletes the exclusive queues, once.

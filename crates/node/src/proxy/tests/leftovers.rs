@@ -7,12 +7,12 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{Command, QueueDeclare, QueueId};
+use leveret_engine::{Command, QueueDeclare, QueueId, Settlement};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
-use crate::testing::amqp::queue;
-use crate::testing::{Client, Cluster, NOW, World};
+use crate::testing::amqp::{Amqp, bind, queue};
+use crate::testing::{Client, Cluster, NOW, World, get};
 
 fn n_producers(world: &World, queue: QueueId) -> usize {
     let cell = world.node(world.leader(queue).unwrap()).unwrap().state().queues().get(queue);
@@ -36,6 +36,36 @@ fn producer_whose_end_was_lost_is_swept_and_a_connected_one_stays() {
     assert_eq!(n_producers(&world, queue), 3);
     world.run_for(6_000);
     assert_eq!(n_producers(&world, queue), 2);
+}
+
+#[test]
+fn copies_of_a_closed_connection_follow_its_earlier_messages_and_end_its_producers() {
+    Limits::set(|limits| limits.turn_bytes = 1);
+    let mut world = World::new(3, 1);
+    world.set_policy("main", &[("ha-mode", ParameterValue::String("all".into()))]);
+    let queues = ["main0", "main1", "main2"].map(|name| {
+        let queue = world.declare(0, name);
+        world.commit_topology(0, bind("amq.fanout", name));
+        queue
+    });
+    world.run_for(1_000);
+    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+    // The first messages are lost on their way, and have to be sent again.
+    world.stall(1, 0, 500);
+    for name in ["main0", "main1", "main2"] {
+        client.publish_body(("", name), &[], None, &1_u32.to_be_bytes());
+    }
+    client.publish_body(("amq.fanout", ""), &[], None, &2_u32.to_be_bytes());
+    assert!(client.send(world.time()) && client.session.awaits_turn());
+    client.disconnect(world.time());
+    world.run_for(100);
+    world.flap(1, 0);
+    world.run_for(3_000);
+    for queue in queues {
+        assert_eq!(n_producers(&world, queue), 0);
+        let got = std::iter::from_fn(|| get(&mut world, 0, queue, Some(Settlement::Ack)));
+        assert_eq!(Vec::from_iter(got), [(1, false), (2, false)]);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Body, ChannelKey, NewRecord, QueueId, Value};
+use leveret_engine::{Body, ChannelKey, Command, NewRecord, QueueId, Value};
 use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
@@ -186,7 +186,7 @@ fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
 }
 
 #[test]
-fn many_deferred_messages_stop_new_publishers_first_and_never_consumers() {
+fn many_deferred_messages_stop_new_publishers_first_and_consumers_last() {
     let mut wide = Wide::begun();
     wide.node.node.set_write_backlog(MIB);
     let memory = Arc::clone(wide.node.node.memory());
@@ -199,7 +199,9 @@ fn many_deferred_messages_stop_new_publishers_first_and_never_consumers() {
     consume(consumer);
     consumer.flush(now);
     let mut others = memory.charge_in("/", MemoryUse::FanOuts, 0);
-    for (mib, waits) in [(9, [false; 3]), (10, [true, false, false]), (40, [true, true, false])] {
+    for (mib, waits) in
+        [(9, [false; 3]), (10, [true, false, false]), (40, [true, true, false]), (80, [true; 3])]
+    {
         others.resize(mib * MIB);
         assert_eq!(clients.each_mut().map(|client| client.session.waits_at_gate(now)), waits);
     }
@@ -253,19 +255,18 @@ fn shutdown_waits_for_the_copies() {
 }
 
 #[test]
-fn close_by_an_operator_refuses_stalled_copies() {
+fn close_by_an_operator_passes_stalled_copies_which_go_on_afterwards() {
     let mut wide = Wide::begun();
     wide.stall();
     wide.node.node.close_all("closed");
     pass(&mut wide.node, &mut wide.client, 4, |_| {});
     assert!(wide.client.session.is_open());
     pass(&mut wide.node, &mut wide.client, 2, |_| {});
-    assert!(!wide.client.session.is_open() && !wide.client.session.awaits_turn());
+    assert!(!wide.client.session.is_open());
     assert_eq!(wide.n_copies(), 2);
-    assert_eq!(wide.client.confirms(wide.node.now), [Some(false)]);
-    let history = wide.node.node.stats().drops().history.lock();
-    let drops = Vec::from_iter(history.iter().map(|(it, _)| (it.cause, it.n)));
-    assert_eq!(drops, [(DropCause::Refused, 1); 4]);
+    wide.client.session.handle.unconfirmed.release(64 * MIB);
+    wide.finish();
+    assert_eq!(wide.n_copies(), N_QUEUES);
 }
 
 #[test]
@@ -281,11 +282,26 @@ fn copies_go_on_after_the_socket_is_lost() {
 }
 
 #[test]
-fn disconnect_finishes_only_what_fits_one_turn() {
-    for (turn_bytes, n_copies) in [(200 * KIB, 2), (300 * KIB, N_QUEUES)] {
-        let mut wide = Wide::begun();
-        Limits::set(|limits| limits.turn_bytes = turn_bytes);
-        wide.client.session.disconnect(wide.node.now);
-        assert_eq!(wide.n_copies(), n_copies);
-    }
+fn node_makes_the_copies_that_a_disconnect_leaves() {
+    let mut wide = Wide::begun();
+    wide.client.session.disconnect(wide.node.now);
+    assert_eq!(wide.n_copies(), 2);
+    assert!(wide.used_for(MemoryUse::FanOuts) > 50 * KIB);
+    assert_eq!(wide.node.node.resources().n_volatile_letters(), 4);
+    wide.node.pass(1000);
+    assert_eq!(wide.n_copies(), N_QUEUES);
+    assert_eq!(wide.used_for(MemoryUse::FanOuts), 0);
+}
+
+#[test]
+fn copy_that_a_disconnect_leaves_for_a_deleted_queue_is_counted() {
+    let mut wide = Wide::begun();
+    wide.queues.pop();
+    wide.node.apply(Command::DeleteQueue { vhost: "/".into(), name: "v".into(), id: None });
+    wide.client.session.disconnect(wide.node.now);
+    wide.node.pass(1000);
+    assert_eq!(wide.n_copies(), N_QUEUES - 1);
+    let history = wide.node.node.stats().drops().history.lock();
+    let drops = Vec::from_iter(history.iter().map(|(it, _)| (it.cause, it.n)));
+    assert_eq!(drops, [(DropCause::QueueDeleted, 1)]);
 }
