@@ -69,6 +69,9 @@ pub struct FakeNode {
     /// The bytes that a turn may add to queues.
     #[doc(hidden)]
     pub turn_bytes_max: usize,
+    /// Whether every connection has a message that some of its queues still lack.
+    #[doc(hidden)]
+    pub has_deferred_fan_out: bool,
     /// The events that begin the turns for which connections wait. A test passes them on.
     #[doc(hidden)]
     pub awaited_turns: Vec<Event>,
@@ -125,6 +128,7 @@ impl FakeNode {
             n_invalid_signatures: 0.into(),
             is_remote: false,
             turn_bytes_max: usize::MAX,
+            has_deferred_fan_out: false,
             awaited_turns: Vec::new(),
             is_overtaken: false,
             topology,

@@ -247,6 +247,12 @@ pub trait Broker {
         false
     }
 
+    /// Returns whether a message has yet to reach some of its queues.
+    #[doc(hidden)]
+    fn has_deferred_fan_out(&self) -> bool {
+        false
+    }
+
     /// Returns how many bytes a turn may add to queues.
     #[doc(hidden)]
     fn turn_bytes_max(&self) -> usize {
@@ -362,6 +368,7 @@ macro_rules! forward_shared_methods {
             fn check_room(&mut Self, channel: ChannelKey, queue: QueueId, demand: Demand)
                 -> Option<Result<Found, LookupError>>;
             fn is_in_local_log(&mut Self, queue: QueueId) -> bool;
+            fn has_deferred_fan_out(&Self) -> bool;
             fn turn_bytes_max(&Self) -> usize;
             fn await_turn(&mut Self, channel: ChannelKey) -> bool;
             fn is_running(&Self, process: NodeProcess) -> bool;

@@ -131,6 +131,10 @@ impl Broker for FakeNode {
         !self.is_remote
     }
 
+    fn has_deferred_fan_out(&self) -> bool {
+        self.has_deferred_fan_out
+    }
+
     fn turn_bytes_max(&self) -> usize {
         self.turn_bytes_max
     }

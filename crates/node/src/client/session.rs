@@ -398,6 +398,10 @@ impl<P: Protocol> ClientSession<P> {
         } else if self.batches.is_copying() {
             self.note_continued(now);
             self.turn(now, |_, broker, _| broker.continue_fan_out());
+            // A closing protocol may wait for the last copy.
+            if !self.batches.is_copying() && self.connection.state() == ConnectionState::Closing {
+                self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
+            }
         } else if let Some(channel) = self.take_awaited_turn(waker) {
             self.note_continued(now);
             self.handle_events(vec![Event::next_turn(channel)], now);

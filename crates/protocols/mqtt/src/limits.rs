@@ -63,7 +63,8 @@ pub(crate) const OPEN_TIMEOUT_MS: u64 = 30_000;
 /// How long a new connection waits for the previous one with its client id, in milliseconds.
 pub(crate) const TAKEOVER_WAIT_MS: u64 = 5_000;
 
-/// How long a closing connection waits for the confirms of its QoS 2 publishes, in milliseconds.
+/// How long a closing connection waits for the confirms of its QoS 2 publishes and for the copies
+/// of a fan-out, in milliseconds.
 pub(crate) const DRAIN_MS: u64 = 3_000;
 
 /// The unwritten output from which a clean session watches the length of its queue.

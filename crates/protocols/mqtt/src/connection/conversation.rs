@@ -35,8 +35,9 @@ pub(super) enum Phase {
     /// No CONNACK has been sent.
     Opening,
     Running,
-    /// The connection has ended for the client, and waits for the confirms of QoS 2 messages. The
-    /// next connection would otherwise route them again.
+    /// The connection has ended for the client, and waits for the confirms of QoS 2 messages and
+    /// for the copies of a fan-out. The next connection would otherwise route those messages again,
+    /// and its own would overtake the copies.
     Draining(Timestamp, WillFate),
     Closed,
 }
@@ -108,6 +109,10 @@ impl Conversation {
     pub(super) fn must_drain(&self) -> bool {
         self.session.as_ref().is_some_and(MqttSession::is_durable)
             && self.exchanges.as_ref().is_some_and(|it| it.publishes.has_unconfirmed_qos2())
+    }
+
+    fn has_unfinished_publishes(&self, broker: &impl Broker) -> bool {
+        self.must_drain() || broker.has_deferred_fan_out()
     }
 
     /// Returns whether a PUBLISH that has arrived waits for a write to the store.
@@ -265,7 +270,7 @@ impl Conversation {
             Phase::New | Phase::Closed => return Ok(()),
             Phase::Draining(until, fate) => {
                 self.collect(cx);
-                if cx.now >= until || !self.must_drain() {
+                if cx.now >= until || !self.has_unfinished_publishes(cx.broker) {
                     self.release(fate, cx);
                 }
                 return Ok(());
@@ -472,7 +477,7 @@ impl Conversation {
         self.plan = None;
         self.suspend_scans(cx);
         self.collect(cx);
-        if self.must_drain() {
+        if self.has_unfinished_publishes(cx.broker) {
             self.deliveries.pause(cx);
             self.phase = Phase::Draining(cx.now.plus(DRAIN_MS), fate);
         } else {

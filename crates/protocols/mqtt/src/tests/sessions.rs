@@ -141,6 +141,23 @@ fn takeover_publishes_the_will_only_if_the_session_ends() {
 }
 
 #[test]
+fn successor_waits_for_the_copies_of_a_fan_out_but_not_for_long() {
+    for is_finished in [true, false] {
+        let mut world = world();
+        let first = world.clean("a");
+        world.node.has_deferred_fan_out = true;
+        let second = world.open();
+        world.send(second, &connect_packet("a", CLEAN, PERSISTENT, &[]));
+        world.pass(1_000);
+        assert_eq!(world.packets(first), [disconnect(0x8E)]);
+        assert_eq!(world.packets(second), NOTHING);
+        world.node.has_deferred_fan_out = !is_finished;
+        world.pass(if is_finished { 100 } else { crate::limits::DRAIN_MS });
+        assert_eq!(world.packets(second).len(), 1);
+    }
+}
+
+#[test]
 fn only_a_client_that_may_publish_a_will_cancels_it() {
     for (write, reason, n_wills) in [(".*", 0, 0), ("^$", 0x87, 1)] {
         for is_connected in [false, true] {
