@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
-use leveret_tests::{Client, Outgoing, arguments, queue};
+use leveret_tests::{Client, Outgoing, arguments, exchange, queue};
 use serde_json::json;
 
 use super::nodes::Nodes;
@@ -51,6 +51,33 @@ fn requests_that_were_buffered_with_a_message_wait_for_its_steps() {
         client.publish(1, message);
         client.declare_durable(1, "last", arguments([]));
     });
+}
+
+#[test]
+fn close_that_was_buffered_with_a_message_is_answered_after_its_steps() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let mut observer = Client::connect(nodes.brokers()[0]);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.send(1, queue::Declare { durable: true, nowait: true, ..queue::Declare::default() });
+    client.publish(1, &message_for("amq.fanout", ""));
+    client.close();
+    assert_eq!(observer.counts(1, &format!("q{}", N_QUEUES - 1)).0, 1);
+}
+
+#[test]
+fn replay_of_a_recent_history_is_copied_in_steps() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let history = json!({"type": "x-recent-history"}).to_string();
+    assert_eq!(nodes.http().request("PUT", "/api/exchanges/%2f/h", &history).0, 201);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    client.publish_confirmed(1, &message_for("h", ""));
+    let destination = "amq.fanout".into();
+    client.send(1, exchange::Bind { source: "h".into(), destination, ..exchange::Bind::default() });
+    await_messages(&nodes, 1);
+    nodes.check_peaks();
 }
 
 /// Lets several clients `publish` one message each.

@@ -1,5 +1,6 @@
 //! Tests messages whose copies take several turns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -207,6 +208,21 @@ fn many_deferred_messages_stop_new_publishers_first_and_consumers_last() {
     }
     wide.finish();
     assert_eq!(wide.client.confirms(now), [Some(true)]);
+}
+
+#[test]
+fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
+    let node = Standalone::new();
+    let memory = node.node.memory();
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    let mut client = node.connect();
+    let _others = memory.charge_in("/", MemoryUse::FanOuts, 20 * MIB);
+    let throttle = node.node.state().letter_throttle();
+    throttle.set_alarms(true, BTreeSet::new());
+    for (disk_free, waits) in [(1 << 30, true), (0, false)] {
+        throttle.ledger().disk_free = Some(disk_free);
+        assert_eq!(client.session.waits_at_gate(node.now), waits);
+    }
 }
 
 #[test]
