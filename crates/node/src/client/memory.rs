@@ -25,7 +25,8 @@ use crate::state::{ConnectionHandle, NodeState};
 pub(super) use self::upload::Reader;
 
 /// The bytes per read, beyond a reservation, while memory or the disk is short. Acks and small
-/// messages still pass, and many connections together add little.
+/// messages still pass, many connections together add little, and no message gets so far in one
+/// read that an alarm would let it finish.
 const SHORT_READ_BYTES: usize = 16 * 1024;
 
 /// The output size at which a connection stops taking deliveries until the socket drains. It is
@@ -250,16 +251,16 @@ impl ConnectionMemory {
         self.is_waiting() && out.len_in_memory() < PINNING_OUTPUT_BYTES
     }
 
-    /// Returns the most bytes of the next read. `is_congested` is whether the disk is behind.
+    /// Returns the most bytes of the next read. `is_short` is whether the disk is behind, or the
+    /// node has an alarm.
     #[inline]
-    pub(super) fn read_limit(&self, budgets: Budgets<'_>, is_congested: bool) -> usize {
+    pub(super) fn read_limit(&self, budgets: Budgets<'_>, is_short: bool) -> usize {
         let room = || self.upload.as_ref().map_or(0, |upload| upload.room());
         if self.is_waiting() {
             0
         } else if budgets.slots.is_exhausted() {
             room().max(slot::FREE_BYTES)
-        } else if budgets.memory.is_exhausted() || is_congested || held::lacks_room(budgets.memory)
-        {
+        } else if budgets.memory.is_exhausted() || is_short || held::lacks_room(budgets.memory) {
             room().max(SHORT_READ_BYTES)
         } else {
             usize::MAX

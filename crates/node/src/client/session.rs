@@ -192,7 +192,7 @@ impl<P: Protocol> ClientSession<P> {
         let reader = Reader {
             // A closing connection discards its input.
             wants_read: self.is_open() && self.wants_read(now),
-            has_alarm: self.connection.state() == ConnectionState::Blocking,
+            has_alarm: self.has_alarm(),
             vhost: self.handle.opened_vhost(),
             waker,
             now,
@@ -217,7 +217,14 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn read_limit(&self) -> usize {
         let state = &self.services.state;
-        self.memory.read_limit(Budgets::of(state), state.journal().is_congested())
+        self.memory
+            .read_limit(Budgets::of(state), state.journal().is_congested() || self.has_alarm())
+    }
+
+    /// Returns whether the next publish blocks the connection.
+    #[inline]
+    fn has_alarm(&self) -> bool {
+        self.connection.state() == ConnectionState::Blocking
     }
 
     /// Records that the connection's task is about to sleep. `is_drained` tells that it has found

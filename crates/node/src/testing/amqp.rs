@@ -168,6 +168,8 @@ pub(crate) struct Amqp {
     pub(crate) mandatory: bool,
     /// The confirm of each publish so far: `true` is an ack.
     confirms: Vec<Option<bool>>,
+    /// The bytes of the batch that [`Amqp::send_in_reads`] has offered already.
+    n_unused: usize,
     /// The number of returned messages.
     pub(crate) n_returned: usize,
     /// The number of messages that were delivered or fetched.
@@ -215,6 +217,7 @@ impl Amqp {
             unsent,
             mandatory: false,
             confirms: Vec::new(),
+            n_unused: 0,
             n_returned: 0,
             n_received: 0,
             received: Vec::new(),
@@ -290,6 +293,19 @@ impl Amqp {
         }
         self.session.run(now, Waker::noop());
         self.unsent.is_empty()
+    }
+
+    /// Like [`Amqp::send`], for the first `n_bytes` and in reads of the size that the node allows.
+    pub(crate) fn send_in_reads(&mut self, n_bytes: usize, now: Timestamp) {
+        let mut n_left = n_bytes.min(self.unsent.len());
+        while n_left > self.n_unused && self.session.wants_read(now) {
+            let n_read = self.n_unused.saturating_add(self.session.read_limit()).min(n_left);
+            assert!(n_read > self.n_unused, "the node waits for memory");
+            let used = self.session.receive(&self.unsent[..n_read], now);
+            self.unsent.drain(..used);
+            (n_left, self.n_unused) = (n_left - used, n_read - used);
+            self.session.run(now, Waker::noop());
+        }
     }
 
     /// Sends the batch and reads the node's output.

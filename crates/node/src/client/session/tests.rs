@@ -82,35 +82,47 @@ fn publishes_and_acks_are_read_while_deliveries_wait() {
 }
 
 #[test]
-fn alarm_lets_a_message_finish_whose_properties_are_most_of_it() {
-    let headers = [("pad", Value::from("x".repeat(40 * KIB).as_str()))];
-    for (size, n_passed) in [(KIB, 1), (40 * KIB, 0)] {
-        let node = Standalone::new();
-        let (queue, mut client) = (node.queue("q", &[]), node.connect());
-        client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
-        client.send(node.now);
-        for _ in 0..2 {
-            client.publish_body(("", "q"), &headers, None, &vec![0; size]);
+fn alarm_blocks_before_a_large_header_or_lets_its_message_finish() {
+    let headers = [("pad", Value::from("x".repeat(100 * KIB).as_str()))];
+    for body_bytes in [0, KIB, 100 * KIB] {
+        for (n_early_bytes, n_passed) in [(0, 0), (20 * KIB, 0), (40 * KIB, 1)] {
+            let node = Standalone::new();
+            let (queue, mut client) = (node.queue("q", &[]), node.connect());
+            for _ in 0..2 {
+                client.publish_body(("", "q"), &headers, None, &vec![0; body_bytes]);
+            }
+            client.send_in_reads(n_early_bytes, node.now);
+            client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
+            client.session.run(node.now, Waker::noop());
+            client.send_in_reads(usize::MAX, node.now);
+            assert_eq!(client.session.protocol().state(), ConnectionState::Blocked);
+            assert_eq!(n_ready(&node, queue), n_passed, "{body_bytes} {n_early_bytes}");
+            assert_eq!(client.session.protocol().incomplete_input().buffered, 0);
         }
-        assert!(!client.send(node.now));
-        assert_eq!(n_ready(&node, queue), n_passed);
     }
 }
 
 #[test]
 fn unfinished_message_lets_no_other_channel_publish_through_an_alarm() {
-    let node = Standalone::new();
-    let (queue, mut client) = (node.queue("q", &[]), node.connect());
-    client.method(2, (20, 10), b"\0");
-    client.method(2, (60, 40), b"\0\0\0\x01q\0");
-    client.frame(2, 2, &[&[0, 60, 0, 0][..], &(41 * KIB as u64).to_be_bytes(), &[0, 0]].concat());
-    client.frame(3, 2, &vec![0; 40 * KIB]);
-    client.flush(node.now);
-    client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
-    client.send(node.now);
-    publish(&mut client, b'q', KIB);
-    assert!(!client.send(node.now));
-    assert_eq!(n_ready(&node, queue), 0);
+    for header_bytes in [0, 100 * KIB] {
+        let node = Standalone::new();
+        let (queue, mut client) = (node.queue("q", &[]), node.connect());
+        client.method(2, (20, 10), b"\0");
+        client.method(2, (60, 40), b"\0\0\0\x01q\0");
+        let size = (41 * KIB as u64).to_be_bytes();
+        client.frame(2, 2, &[&[0, 60, 0, 0][..], &size, &[0, 0]].concat());
+        client.frame(3, 2, &vec![0; 40 * KIB]);
+        client.flush(node.now);
+        client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
+        client.send(node.now);
+        let headers = [("pad", Value::from("x".repeat(header_bytes).as_str()))];
+        // An empty message is complete with its header, and so passes.
+        for _ in 0..2 {
+            client.publish_body(("", "q"), &headers, None, b"");
+        }
+        assert!(!client.send(node.now));
+        assert_eq!(n_ready(&node, queue), 1);
+    }
 }
 
 #[test]

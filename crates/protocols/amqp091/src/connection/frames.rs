@@ -4,7 +4,7 @@
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
 use leveret_frontend::contract::{Broker, Protocol};
-use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::memory::{IncompleteInput, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
 use leveret_frontend::{Output, format_octets};
 use leveret_model::Timestamp;
@@ -43,7 +43,12 @@ impl Connection {
             }
             let rest = input.get(used..).unwrap_or_default();
             match self.splitter.split(rest) {
-                Ok(None) => break,
+                Ok(None) => {
+                    if !self.core.alarm.is_clear() && self.begins_large_header(rest, used) {
+                        self.on_content(out);
+                    }
+                    break;
+                }
                 Ok(Some((frame, len))) => {
                     used += len;
                     self.shared.client.counters.frames_received += 1;
@@ -65,6 +70,22 @@ impl Connection {
         }
         // Input after the close is discarded.
         if matches!(self.phase, Phase::Closed) { input.len() } else { used }
+    }
+
+    /// Returns whether the incomplete frame at `offset` of a read is a large header, of which
+    /// earlier reads have brought little. An alarm must block before it, because a blocked
+    /// connection keeps what it has read.
+    #[cold]
+    fn begins_large_header(&mut self, frame: &[u8], offset: usize) -> bool {
+        let Some(&[kind, high, low, ref size @ ..]) = frame.first_chunk::<7>() else {
+            return false;
+        };
+        let channel = self.channels.get_mut(u16::from_be_bytes([high, low]));
+        FrameKind(kind) == FrameKind::HEADER
+            && self.phase == Phase::Running
+            && u32::from_be_bytes(*size) as usize > UNCOUNTED_BYTES_MAX
+            && !IncompleteInput::one(self.unconsumed.saturating_sub(offset), 0).is_under_way()
+            && channel.is_some_and(|it| it.state() == State::Open && !it.expects_annotation())
     }
 
     /// Returns whether all input is discarded without parsing.
@@ -125,19 +146,24 @@ impl Connection {
         }
         // An annotation stores nothing, and the consumer that sends it helps to end the alarm.
         let may_block = !self.core.alarm.is_clear() && !channel.expects_annotation();
+        // The sizes are those of all channels. If a header could begin a message beside another,
+        // the client could go on for good.
+        let may_finish = frame.kind == FrameKind::BODY || context.shared.incomplete.missing == 0;
         match channel.frame(frame, rest, splitter, &mut context) {
             Ok(taken) if channel.state() == State::Open && !may_block => taken,
-            result => self.after_frame(frame, result, now, broker, out),
+            result => self.after_frame(frame, result, may_finish, now, broker, out),
         }
     }
 
     /// Handles the connection-level consequences of a channel's frame: an error, an alarm or a
-    /// closed channel. Returns the number of further bytes consumed.
+    /// closed channel. With `may_finish`, a message that is under way passes an alarm. Returns the
+    /// number of further bytes consumed.
     #[cold]
     fn after_frame<B: Broker>(
         &mut self,
         frame: &Frame<'_>,
         result: Result<usize, Fault>,
+        may_finish: bool,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
@@ -146,13 +172,7 @@ impl Connection {
             self.fault(frame.channel, fault, now, broker, out);
             0
         });
-        // The sizes are those of all channels. A header may begin neither a large body nor a
-        // message beside another, or the client could go on for good.
-        let incomplete = self.shared.incomplete;
-        let is_mostly_header =
-            incomplete.buffered <= frame.payload.len() && incomplete.missing <= UNCOUNTED_BYTES_MAX;
-        let finishes =
-            incomplete.is_under_way() && (frame.kind == FrameKind::BODY || is_mostly_header);
+        let finishes = may_finish && self.shared.incomplete.is_under_way();
         if frame.kind != FrameKind::METHOD && !finishes {
             self.on_content(out);
         }
