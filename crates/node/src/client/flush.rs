@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::Settle;
-use leveret_engine::view::traffic::Source;
+use leveret_engine::view::traffic::{Source, SourceKind};
+use leveret_engine::{QueueId, Settle, Timestamp};
 use leveret_frontend::memory::untracked_bytes;
 use leveret_frontend::reuse;
 use smallvec::SmallVec;
@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::ClientServices;
 use super::batch::QueueBatch;
 use crate::state::{ConnectionHandle, QueueCell, Turn};
-use crate::stats::Sender;
+use crate::stats::{Growth, Sender};
 
 /// The bytes that a message adds to [`Turn::backlog_bytes`] besides its body: about the size of its
 /// frames.
@@ -22,6 +22,21 @@ pub(super) fn source_of(handle: &ConnectionHandle) -> Source {
     let details = handle.details();
     let sender = details.as_ref().map(|it| Sender::of(&it.connection));
     sender.unwrap_or_else(|| Sender::client("", "", "", None)).source.into_owned()
+}
+
+/// Counts a message that was put directly in a queue. Channels count only those that pass an
+/// exchange.
+pub(super) fn count_put(
+    services: &ClientServices,
+    client: &ConnectionHandle,
+    queue: QueueId,
+    now: Timestamp,
+) {
+    if let Some(details) = client.details() {
+        let mut sender = Sender::of(&details.connection);
+        sender.source.kind = SourceKind::Move;
+        services.stats.publishers().add(&sender, None, [Growth::one(Some(queue))], now);
+    }
 }
 
 /// Counts the acks of a batch under the client's protocol, if this node's queue will count them.

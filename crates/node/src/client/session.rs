@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::record::sections::Sections;
-use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::contract::{Broker as _, Event, Protocol};
 use leveret_frontend::{Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Output, Put};
@@ -18,6 +17,7 @@ use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::catch_up::{CatchUp, Idle};
 use super::delivery_settings::DeliverySettings;
+use super::flush::count_put;
 use super::gate::PublishGate;
 use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
@@ -27,7 +27,6 @@ use super::ready::{ReadyConsumers, Recipient};
 use super::silence::SilenceTimer;
 use super::{ClientServices, errands, handshake};
 use crate::state::{AwaitedTurn, ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
-use crate::stats::{Growth, Sender};
 
 /// How often a close that waits for publishes checks them, in milliseconds.
 const CLOSE_POLL_MS: u64 = 20;
@@ -342,7 +341,13 @@ impl<P: Protocol> ClientSession<P> {
             closes.for_each(|close| self.held_close.hold(close));
             return self.handle_events(events, now);
         }
-        if self.services.state.connections().is_shutting_down() {
+        let connections = self.services.state.connections();
+        if self.batches.is_copying() {
+            // The client's answer would not be read. A shutdown must wait until the node has taken
+            // over the copies, because its steps can pass the queue that has stalled them.
+            self.silence.start(now);
+            connections.note_continued();
+        } else if connections.is_shutting_down() {
             self.silence.start_if_idle(&mut self.connection, now);
         }
         self.handle_events(events, now);
@@ -466,17 +471,7 @@ impl<P: Protocol> ClientSession<P> {
             connection.put(channel, put, now, broker, out);
             broker.set_sections(Sections::NONE);
         });
-        // Channels count only the messages that pass an exchange.
-        if let Some(details) = self.handle.details() {
-            let mut sender = Sender::of(&details.connection);
-            sender.source.kind = SourceKind::Move;
-            self.services.stats.publishers().add(
-                &sender,
-                None,
-                [Growth::one(Some(put.queue))],
-                now,
-            );
-        }
+        count_put(&self.services, &self.handle, put.queue, now);
     }
 
     /// Leaves this session out of the node's lists and counts of connections. It then gets no

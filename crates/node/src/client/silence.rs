@@ -1,4 +1,5 @@
-//! Ends an idle connection whose client does not answer the close of a shutdown.
+//! Ends an idle connection whose client does not answer the close of a shutdown, and one whose
+//! answer cannot be read.
 
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
@@ -18,8 +19,12 @@ impl SilenceTimer {
     pub(super) fn start_if_idle(&mut self, connection: &mut impl Protocol, now: Timestamp) {
         let channels = connection.channel_infos();
         if channels.iter().all(|channel| channel.unacked == 0 && channel.unconfirmed == 0) {
-            self.0 = Some(now.plus(SHUTDOWN_SILENCE_MS));
+            self.start(now);
         }
+    }
+
+    pub(super) fn start(&mut self, now: Timestamp) {
+        self.0 = Some(now.plus(SHUTDOWN_SILENCE_MS));
     }
 
     #[inline]

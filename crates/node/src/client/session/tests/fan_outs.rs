@@ -271,17 +271,19 @@ fn shutdown_waits_for_the_copies() {
 }
 
 #[test]
-fn close_by_an_operator_passes_stalled_copies_which_go_on_afterwards() {
+fn close_by_an_operator_leaves_stalled_copies_to_the_node_without_awaiting_its_answer() {
     let mut wide = Wide::begun();
     wide.stall();
     wide.node.node.close_all("closed");
     pass(&mut wide.node, &mut wide.client, 4, |_| {});
     assert!(wide.client.session.is_open());
-    pass(&mut wide.node, &mut wide.client, 2, |_| {});
-    assert!(!wide.client.session.is_open());
+    let n_turns = wide.node.node.resources().n_continued_turns();
+    pass(&mut wide.node, &mut wide.client, 2, Amqp::read);
+    assert!(wide.client.session.is_closed());
+    assert!(wide.node.node.resources().n_continued_turns() > n_turns, "a shutdown waits on");
     assert_eq!(wide.n_copies(), 2);
-    wide.client.session.handle.unconfirmed.release(64 * MIB);
-    wide.finish();
+    wide.client.session.disconnect(wide.node.now);
+    wide.node.pass(1000);
     assert_eq!(wide.n_copies(), N_QUEUES);
 }
 
