@@ -130,7 +130,8 @@ impl FanOutLine {
         fan_out.recipients = others;
         let bytes = untracked_bytes(&fan_out.block) + recipients.len() * size_of::<Recipient>();
         let charge = memory.charge(MemoryUse::Unstored, bytes);
-        let (block, publisher) = (fan_out.block.clone(), fan_out.publisher.clone());
+        let block = fan_out.block.clone();
+        let publisher = fan_out.publisher.clone();
         let part = FanOut { block, publisher, recipients, ..*fan_out };
         let mut inner = self.inner.lock();
         self.n_set_aside.fetch_add(part.recipients.len(), Ordering::AcqRel);
