@@ -104,7 +104,8 @@ fn alarm_blocks_before_a_large_header_or_lets_its_message_finish() {
 
 #[test]
 fn unfinished_message_lets_no_other_channel_publish_through_an_alarm() {
-    for header_bytes in [0, 100 * KIB] {
+    // An empty message is complete with its header, so the first one passes.
+    for (header_bytes, body_bytes, n_passed) in [(0, KIB, 0), (0, 0, 1), (100 * KIB, 0, 1)] {
         let node = Standalone::new();
         let (queue, mut client) = (node.queue("q", &[]), node.connect());
         client.method(2, (20, 10), b"\0");
@@ -116,12 +117,11 @@ fn unfinished_message_lets_no_other_channel_publish_through_an_alarm() {
         client.session.handle.mailbox.post(Event::Alarm(Some("low on memory".into())));
         client.send(node.now);
         let headers = [("pad", Value::from("x".repeat(header_bytes).as_str()))];
-        // An empty message is complete with its header, and so passes.
         for _ in 0..2 {
-            client.publish_body(("", "q"), &headers, None, b"");
+            client.publish_body(("", "q"), &headers, None, &vec![0; body_bytes]);
         }
         assert!(!client.send(node.now));
-        assert_eq!(n_ready(&node, queue), 1);
+        assert_eq!(n_ready(&node, queue), n_passed, "{header_bytes} {body_bytes}");
     }
 }
 
