@@ -56,7 +56,7 @@ pub use properties::{Properties, Summary};
 pub use properties::{RECEIVED_ANNOTATION, RECEIVED_HEADER};
 pub use protocol_header::{ProtocolHeader, REFUSAL};
 pub use reply_code::ReplyCode;
-pub use splitter::{FRAME_PAYLOAD_CAP, Splitter};
+pub use splitter::{FRAME_PAYLOAD_CAP, FrameHead, Splitter};
 pub use string::{SHORT_STRING_MAX, key_bytes, short_string};
 pub use table::value::{Table, Value};
 pub use table::view::{ArrayView, Field, TableView, ValueView};

@@ -13,6 +13,30 @@ pub const FRAME_PAYLOAD_CAP: u32 = 128 * 1024 * 1024;
 // rabbitmq: framing errors
 const PAYLOAD_TOLERANCE: u32 = 8;
 
+/// The bytes that precede a frame's payload.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FrameHead {
+    /// The frame's type.
+    pub kind: FrameKind,
+    /// The channel number.
+    pub channel: u16,
+    /// The announced size of the payload.
+    pub size: u32,
+}
+
+impl FrameHead {
+    /// Returns the head of the first frame and the input after it, unless the head is incomplete.
+    #[inline]
+    #[must_use]
+    pub fn split(input: &[u8]) -> Option<(Self, &[u8])> {
+        let [kind, c0, c1, s0, s1, s2, s3, rest @ ..] = input else { return None };
+        let channel = u16::from_be_bytes([*c0, *c1]);
+        let size = u32::from_be_bytes([*s0, *s1, *s2, *s3]);
+        Some((Self { kind: FrameKind(*kind), channel, size }, rest))
+    }
+}
+
 /// Splits a byte stream into frames and rejects oversized frames before they are buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Splitter {
@@ -55,8 +79,9 @@ impl Splitter {
     /// [`DecodeError::BadFrameEnd`]. After either, the rest of the stream cannot be decoded.
     #[inline]
     pub fn split<'b>(&self, input: &'b [u8]) -> Result<Option<(Frame<'b>, usize)>, DecodeError> {
-        let [kind, c0, c1, s0, s1, s2, s3, rest @ ..] = input else { return Ok(None) };
-        let size = u32::from_be_bytes([*s0, *s1, *s2, *s3]);
+        let Some((FrameHead { kind, channel, size }, rest)) = FrameHead::split(input) else {
+            return Ok(None);
+        };
         if size > self.payload_max {
             return Err(self.too_large(size));
         }
@@ -65,8 +90,7 @@ impl Splitter {
         if *end != FRAME_END {
             return Err(DecodeError::BadFrameEnd(*end));
         }
-        let channel = u16::from_be_bytes([*c0, *c1]);
-        Ok(Some((Frame { kind: FrameKind(*kind), channel, payload }, size + FRAME_OVERHEAD)))
+        Ok(Some((Frame { kind, channel, payload }, size + FRAME_OVERHEAD)))
     }
 
     #[cold]

@@ -1,7 +1,7 @@
 //! AMQP channel and connection errors, with their reply codes and texts. The texts are RabbitMQ's,
 //! because clients match on them. Errors common to all protocols arrive as an [`ErrorReply`].
 
-use leveret_codec::{DecodeError, ReplyCode, method_id};
+use leveret_codec::{DecodeError, FrameHead, ReplyCode, method_id};
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
 use leveret_model::BrokerError;
 
@@ -296,10 +296,9 @@ impl ConnectionError {
     /// Returns the error for input that cannot be split into frames at `rest`.
     pub(crate) fn framing(error: DecodeError, rest: &[u8]) -> Self {
         let kind = rest.first().copied().unwrap_or_default();
-        let payload = match (error, rest) {
-            (DecodeError::BadFrameEnd(_), [_, _, _, s0, s1, s2, s3, payload @ ..]) => {
-                let size = u32::from_be_bytes([*s0, *s1, *s2, *s3]);
-                payload.get(..size as usize).unwrap_or_default()
+        let payload = match (error, FrameHead::split(rest)) {
+            (DecodeError::BadFrameEnd(_), Some((head, after))) => {
+                after.get(..head.size as usize).unwrap_or_default()
             }
             _ => &[],
         };

@@ -2,7 +2,7 @@
 //! the hot path.
 
 use leveret_codec::amqp::{AMQPClass, channel, connection};
-use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
+use leveret_codec::{Frame, FrameHead, FrameKind, Method, ReplyCode, decode_method, method_id};
 use leveret_frontend::contract::{Broker, Protocol};
 use leveret_frontend::memory::{IncompleteInput, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
@@ -77,13 +77,11 @@ impl Connection {
     /// connection keeps what it has read.
     #[cold]
     fn begins_large_header(&mut self, frame: &[u8], offset: usize) -> bool {
-        let Some(&[kind, high, low, ref size @ ..]) = frame.first_chunk::<7>() else {
-            return false;
-        };
-        let channel = self.channels.get_mut(u16::from_be_bytes([high, low]));
-        FrameKind(kind) == FrameKind::HEADER
+        let Some((head, _)) = FrameHead::split(frame) else { return false };
+        let channel = self.channels.get_mut(head.channel);
+        head.kind == FrameKind::HEADER
             && self.phase == Phase::Running
-            && u32::from_be_bytes(*size) as usize > UNCOUNTED_BYTES_MAX
+            && head.size as usize > UNCOUNTED_BYTES_MAX
             && !IncompleteInput::one(self.unconsumed.saturating_sub(offset), 0).is_under_way()
             && channel.is_some_and(|it| it.state() == State::Open && !it.expects_annotation())
     }
