@@ -130,7 +130,11 @@ impl PlannedCopy {
     pub fn block(&self, original: &Record<'_>) -> Block {
         let record = original.to_new();
         let copy = self.make(&record, original.sections());
-        let sections = Hops::of(original.sections()).before(copy.sections.view());
+        let sections = if original.sections().is_admitted() {
+            copy.sections.view().admitted()
+        } else {
+            Hops::of(original.sections()).before(copy.sections.view())
+        };
         let mut block = Block::new();
         block.push_with(&copy.record(&record), sections.view());
         if original.cc_spent() {
@@ -142,4 +146,29 @@ impl PlannedCopy {
 
 fn act(action: &Action, message: &dyn RuleMessage, context: Context) -> Result<RuleCopy, Fault> {
     message.copy_with(&action.evaluate(message, context)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Body;
+
+    #[test]
+    fn copy_is_admitted_if_its_original_is() {
+        let record = NewRecord {
+            address: b"\0\0",
+            properties: &[0, 0],
+            persistent: false,
+            priority: 0,
+            expires_at: None,
+            body: Body::Inline(b"body"),
+        };
+        let copy = PlannedCopy::dead_letter(QueueId(1), Reason::new(b"why", b""));
+        for sections in [Sections::NONE, Sections::NONE.admitted().view()] {
+            let mut original = Block::new();
+            original.push_with(&record, sections);
+            let made = copy.block(&original.record(0));
+            assert_eq!(made.record(0).sections().is_admitted(), sections.is_admitted());
+        }
+    }
 }
