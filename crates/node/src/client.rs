@@ -41,8 +41,8 @@ use crate::executor::QueueExecutor;
 use crate::metadata::MetadataApplier;
 use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
 use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
-use crate::routing::{Remainder, Router};
-use crate::state::{ConnectionHandle, Endpoints, NodeState, Peers};
+use crate::routing::Router;
+use crate::state::{ConnectionHandle, Endpoints, FanOut, NodeState, Peers};
 use crate::stats::{MANAGEMENT_PEER, Stats};
 use crate::views::NamedConfig;
 
@@ -165,7 +165,7 @@ impl ClientServices {
     pub(crate) fn disconnected(
         &self,
         handle: &Arc<ConnectionHandle>,
-        remainders: Vec<Remainder>,
+        remainders: Vec<FanOut>,
         now: Timestamp,
     ) {
         self.state.connections().remove(handle.id);

@@ -36,7 +36,6 @@ use crate::state::{ExchangeCell, LetterRoom, NodeState, Peers, QueueCell, Turn};
 use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
-pub(crate) use self::fan_out::Remainder;
 
 /// The time between two looks for room for a replay or a fan-out, in milliseconds.
 const RETRY_MS: u64 = 5;

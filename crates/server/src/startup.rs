@@ -233,7 +233,7 @@ async fn send_volatile_messages(node: &Node) {
     if count > 0 {
         tracing::warn!(
             count,
-            "unsent dead letters remain; those of non-durable or deleted queues are dropped"
+            "unsent dead letters or fan-out copies remain; only letters of durable queues are kept"
         );
     }
 }

@@ -38,8 +38,7 @@ use super::batch::{Batches, Push};
 use super::fan_out::DeferredFanOut;
 use super::flush::{count_acks, flush_publishes, flush_settles, source_of};
 use super::gate::{full_turn_bytes, turn_bytes_max};
-use crate::routing::Remainder;
-use crate::state::{AwaitedTurn, ConnectionHandle, Turn};
+use crate::state::{self, AwaitedTurn, ConnectionHandle, Turn};
 use crate::stats::Sender;
 
 /// One connection's access to the node during one turn.
@@ -102,11 +101,11 @@ impl<'n, 's> NodeBroker<'n, 's> {
     }
 
     /// Takes what the queues still lack of the fan-outs of a connection that has ended.
-    pub(super) fn take_remainders(&mut self) -> Vec<Remainder> {
+    pub(super) fn take_remainders(&mut self) -> Vec<state::FanOut> {
         let mut remainders = Vec::new();
         for fan_out in std::mem::take(&mut self.batches.deferred) {
             let confirm = fan_out.confirm();
-            remainders.extend(fan_out.into_remainder(|queue| {
+            remainders.extend(fan_out.into_remainder(self.handle.attempt(), |queue| {
                 let cell = self.services.state.queues().get(queue);
                 if cell.is_none() {
                     self.drop_for_deleted(queue, confirm);

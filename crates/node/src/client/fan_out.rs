@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_engine::exchange::rules::PlannedCopy;
+use leveret_engine::queue::Attempt;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, QueueId};
 use leveret_frontend::FanOut;
 use leveret_frontend::memory::{Charge, untracked_bytes};
 
-use crate::routing::Remainder;
-use crate::state::{QueueCell, Recipient};
+use crate::state::{self, QueueCell, Recipient};
 
 /// The most bytes that one step copies. The store copies them several times more.
 const STEP_BYTES_MAX: usize = 1 << 20;
@@ -97,8 +97,9 @@ impl DeferredFanOut {
     /// Returns those copies, unless `find` finds none of their queues.
     pub(super) fn into_remainder(
         self,
+        attempt: Attempt,
         mut find: impl FnMut(QueueId) -> Option<Arc<QueueCell>>,
-    ) -> Option<Remainder> {
+    ) -> Option<state::FanOut> {
         let run = |(channel, first_tag)| ConfirmRun { first_record: 0, n: 1, channel, first_tag };
         let confirm = self.confirm.map(run);
         let queues = self.queues[self.n_queues_served..].iter().map(|queue| (*queue, None));
@@ -109,7 +110,10 @@ impl DeferredFanOut {
                 recipients.push_back(Recipient { cell, confirm, number: 0, copy });
             }
         }
-        (!recipients.is_empty()).then_some(Remainder { block: self.block, recipients })
+        if recipients.is_empty() {
+            return None;
+        }
+        Some(state::FanOut { block: self.block, id: None, attempt, publisher: None, recipients })
     }
 
     pub(super) fn is_done(&self) -> bool {

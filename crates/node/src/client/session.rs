@@ -162,7 +162,7 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn note_output(&mut self, now: Timestamp) {
         let counted = self.memory.note_output(self.services.state.memory(), &mut self.out, now);
-        self.close_on_error(counted, now);
+        counted.unwrap_or_else(|error| self.close_for_memory(error, now));
     }
 
     /// Like [`Self::note_output`], for output of any size that could not be written.
@@ -172,7 +172,7 @@ impl<P: Protocol> ClientSession<P> {
             return self.note_output(now);
         }
         let counted = self.memory.count_output(self.services.state.memory(), &mut self.out, now);
-        self.close_on_error(counted, now);
+        counted.unwrap_or_else(|error| self.close_for_memory(error, now));
     }
 
     #[inline]
@@ -197,14 +197,12 @@ impl<P: Protocol> ClientSession<P> {
             now,
         };
         let reserved = self.memory.reserve(Budgets::of(&self.services.state), reader);
-        self.close_on_error(reserved, now);
+        reserved.unwrap_or_else(|error| self.close_for_memory(error, now));
     }
 
-    #[inline]
-    fn close_on_error(&mut self, result: Result<(), MemoryError>, now: Timestamp) {
-        if let Err(error) = result
-            && self.is_open()
-        {
+    #[cold]
+    fn close_for_memory(&mut self, error: MemoryError, now: Timestamp) {
+        if self.is_open() {
             self.services.state.memory().closes().add(error.reason());
             self.handle_events(vec![Event::resource_close(error.to_string())], now);
         }

@@ -4,10 +4,10 @@
 use leveret_engine::Timestamp;
 use leveret_frontend::contract::Protocol;
 
-/// How long an idle client may stay silent after the close of a shutdown, in milliseconds. The wait
-/// only lets its close-ok arrive, which would otherwise be answered with a TCP reset.
+/// How long such a client may stay silent after the close, in milliseconds. The wait only lets its
+/// close-ok arrive, which would otherwise be answered with a TCP reset.
 // rabbitmq: a stopping node sends connection.close and does not wait at all
-const SHUTDOWN_SILENCE_MS: u64 = 500;
+const CLOSE_SILENCE_MS: u64 = 500;
 
 /// When the connection ends unless the client sends or receives more.
 #[derive(Default)]
@@ -24,13 +24,13 @@ impl SilenceTimer {
     }
 
     pub(super) fn start(&mut self, now: Timestamp) {
-        self.0 = Some(now.plus(SHUTDOWN_SILENCE_MS));
+        self.0 = Some(now.plus(CLOSE_SILENCE_MS));
     }
 
     #[inline]
     pub(super) fn extend(&mut self, now: Timestamp) {
         if let Some(until) = &mut self.0 {
-            *until = now.plus(SHUTDOWN_SILENCE_MS);
+            *until = now.plus(CLOSE_SILENCE_MS);
         }
     }
 

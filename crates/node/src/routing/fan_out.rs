@@ -1,6 +1,5 @@
 //! Copies a routed message to its queues: at once, or in steps as the node has room.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_engine::queue::Attempt;
@@ -18,12 +17,6 @@ use crate::state::{
 
 /// The time between two looks at the queues whose copies are set aside, in milliseconds.
 const SET_ASIDE_RETRY_MS: u64 = 100;
-
-/// A client's message, and the copies that were not made when its connection closed.
-pub(crate) struct Remainder {
-    pub(crate) block: Block,
-    pub(crate) recipients: VecDeque<Recipient>,
-}
 
 /// Publishes the copies of the node's own messages, and those that closed connections have left.
 pub(crate) struct Copier {
@@ -67,23 +60,18 @@ impl Copier {
     pub(crate) fn finish_publishes_of(
         &self,
         handle: &Arc<ConnectionHandle>,
-        remainders: Vec<Remainder>,
+        remainders: Vec<FanOut>,
         now: Timestamp,
     ) {
         if remainders.is_empty() {
             return self.origin.publishes().end_producers_of(handle, now);
         }
-        let size = |it: &Remainder| {
-            untracked_bytes(&it.block) + it.recipients.capacity() * size_of::<Recipient>()
-        };
-        let bytes = remainders.iter().map(size).sum();
+        let bytes = remainders.iter().map(FanOut::bytes).sum();
         let memory = self.state.memory();
         let _charge = memory.charge_in(handle.opened_vhost(), MemoryUse::FanOuts, bytes);
         let publisher = Arc::new(ClosedPublisher { handle: Arc::clone(handle), _charge });
-        let attempt = handle.attempt();
-        for Remainder { block, recipients } in remainders {
-            let publisher = Some(Arc::clone(&publisher));
-            self.enqueue(FanOut { block, id: None, attempt, publisher, recipients });
+        for remainder in remainders {
+            self.enqueue(FanOut { publisher: Some(Arc::clone(&publisher)), ..remainder });
         }
         self.release(publisher, now);
     }

@@ -51,6 +51,13 @@ pub(crate) struct FanOut {
     pub(crate) recipients: VecDeque<Recipient>,
 }
 
+impl FanOut {
+    /// Returns its memory, besides a body that has a charge of its own.
+    pub(crate) fn bytes(&self) -> usize {
+        untracked_bytes(&self.block) + self.recipients.capacity() * size_of::<Recipient>()
+    }
+}
+
 /// The fan-outs that have not ended.
 #[derive(Default)]
 pub(crate) struct FanOutLine {
@@ -128,11 +135,11 @@ impl FanOutLine {
         let (recipients, others): (VecDeque<_>, _) =
             all.partition(|to| queues.contains(&to.cell.id));
         fan_out.recipients = others;
-        let bytes = untracked_bytes(&fan_out.block) + recipients.len() * size_of::<Recipient>();
-        let charge = memory.charge(MemoryUse::Unstored, bytes);
         let block = fan_out.block.clone();
         let publisher = fan_out.publisher.clone();
         let part = FanOut { block, publisher, recipients, ..*fan_out };
+        let bytes = part.bytes();
+        let charge = memory.charge(MemoryUse::Unstored, bytes);
         let mut inner = self.inner.lock();
         self.n_set_aside.fetch_add(part.recipients.len(), Ordering::AcqRel);
         inner.set_aside_queues.extend(queues);
