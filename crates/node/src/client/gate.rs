@@ -29,6 +29,14 @@ const SHORT_TURN_DIVISOR: usize = 256;
 /// The divisor of the memory budget that gives the room for messages that are copied in steps.
 const FAN_OUT_SHARE: usize = 4;
 
+/// The multiple of the memory budget from which those messages stop consumers too. They can outlast
+/// their connections, so nothing else bounds them.
+const CONSUMER_FAN_OUT_BUDGETS: usize = 2;
+
+/// The input below which a connection that has not published counts as light. It fits the requests
+/// with which a client opens a channel and subscribes.
+const FIRST_INPUT_BYTES: usize = 2 * 1024;
+
 /// Returns how many bytes a turn may add to queues while the node has room.
 #[inline]
 pub(super) fn full_turn_bytes(state: &NodeState) -> usize {
@@ -43,6 +51,15 @@ pub(super) fn turn_bytes_max(state: &NodeState) -> usize {
     let lacks_room = state.journal().pressure().is_overrun()
         || memory.exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE);
     if lacks_room { full.div_ceil(SHORT_TURN_DIVISOR) } else { full }
+}
+
+/// What a connection does in its next turn.
+#[derive(Clone, Copy)]
+pub(super) enum NextTurn {
+    /// It continues a deferred fan-out.
+    Copies,
+    /// It takes input, of which the protocol has yet to see this many bytes.
+    Input { unparsed: usize },
 }
 
 /// A connection's use of its allowance.
@@ -67,35 +84,29 @@ impl PublishGate {
         self.published = 0;
     }
 
-    /// Returns whether the connection must wait before its next turn. `is_copying` tells that it
-    /// has a deferred fan-out.
+    /// Returns whether the connection must wait before its next turn.
     #[inline]
     pub(super) fn is_closed(
         &self,
         connection: &impl Protocol,
-        is_copying: bool,
+        next: NextTurn,
         handle: &ConnectionHandle,
         state: &NodeState,
     ) -> bool {
         let pressure = state.journal().pressure();
-        let arriving = || connection.incomplete_input().largest;
-        let is_heavy = || self.published >= ALLOWANCE_BYTES || arriving() >= ARRIVING_BYTES_MAX;
-        if pressure.is_overrun() && (is_heavy() || pressure.stops_all()) {
+        if pressure.is_overrun() && (self.is_heavy(connection) || pressure.stops_all()) {
             return true;
         }
         let memory = state.memory();
-        // Any further input may add one. Light publishers stop last.
-        if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE) && !is_copying {
-            let is_light = connection.counters().messages.publish > 0 && !is_heavy();
-            let may_pass = is_light && !memory.exceeds_share(MemoryUse::FanOuts, 1);
-            // On a full disk they make no progress, until a new consumer frees it.
-            let is_disk_full = state.letter_throttle().is_disk_exhausted();
-            // They can outlast their connections, so in the end consumers stop too.
-            let stops_consumers = memory.used_for(MemoryUse::FanOuts) > 2 * memory.limits().total;
-            let stops = holds_much(handle, state) && (stops_consumers || !is_consumer(connection));
-            if !may_pass && !is_disk_full && stops {
-                return true;
-            }
+        // Any further input may add one. On a full disk they make no progress, until a new consumer
+        // frees it.
+        if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE)
+            && let NextTurn::Input { unparsed } = next
+            && memory.used_for(MemoryUse::FanOuts) > self.fan_out_limit(connection, unparsed, state)
+            && holds_much(handle, state)
+            && !state.letter_throttle().is_disk_exhausted()
+        {
+            return true;
         }
         if !memory.exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE) {
             return false;
@@ -106,12 +117,41 @@ impl PublishGate {
         // With a wide fan-out, the first publishes of many connections fill the whole budget. So
         // can an unavailable queue, for a minute. Consumers therefore go on, and a new connection,
         // which may be one, stops last.
-        let has_published = connection.counters().messages.publish > 0 || arriving() > 0;
-        let n_budgets = if has_published { 1 } else { 2 };
+        let is_publisher = has_published(connection) || connection.incomplete_input().largest > 0;
+        let n_budgets = if is_publisher { 1 } else { 2 };
         memory.used_for(MemoryUse::Unstored) > n_budgets * memory.limits().total
             && !is_consumer(connection)
             && holds_much(handle, state)
     }
+
+    fn is_heavy(&self, connection: &impl Protocol) -> bool {
+        self.published >= ALLOWANCE_BYTES
+            || connection.incomplete_input().largest >= ARRIVING_BYTES_MAX
+    }
+
+    /// Returns the bytes of the node's deferred fan-outs beyond which a connection's input waits.
+    fn fan_out_limit(
+        &self,
+        connection: &impl Protocol,
+        unparsed: usize,
+        state: &NodeState,
+    ) -> usize {
+        let budget = state.memory().limits().total;
+        let input =
+            unparsed + connection.incomplete_input().buffered + connection.held_input_bytes();
+        let has_large_first_input = !has_published(connection) && input >= FIRST_INPUT_BYTES;
+        if is_consumer(connection) {
+            CONSUMER_FAN_OUT_BUDGETS * budget
+        } else if self.is_heavy(connection) || has_large_first_input {
+            budget / FAN_OUT_SHARE
+        } else {
+            budget
+        }
+    }
+}
+
+fn has_published(connection: &impl Protocol) -> bool {
+    connection.counters().messages.publish > 0
 }
 
 /// Returns whether a connection has received messages, so that its acks may be needed.

@@ -176,10 +176,22 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns the last `unparsed` of [`Self::note_input`], if the input needs a reservation.
+    /// Records input that the protocol has not seen yet. [`Self::note_input`] counts what it leaves.
     #[inline]
-    pub(super) fn unparsed(&self) -> Option<usize> {
-        (self.upload.is_some() || self.slot.is_some()).then_some(self.unparsed)
+    pub(super) fn note_unparsed(&mut self, bytes: usize) {
+        self.unparsed = bytes;
+    }
+
+    /// Returns the bytes of input that are with the protocol's caller.
+    #[inline]
+    pub(super) fn unparsed(&self) -> usize {
+        self.unparsed
+    }
+
+    /// Returns whether the input needs [`Self::reserve`].
+    #[inline]
+    pub(super) fn needs_reservation(&self) -> bool {
+        self.upload.is_some() || self.slot.is_some()
     }
 
     /// Reserves the memory for the next read.

@@ -18,7 +18,7 @@ use super::broker::NodeBroker;
 use super::catch_up::{CatchUp, Idle};
 use super::delivery_settings::DeliverySettings;
 use super::flush::count_put;
-use super::gate::PublishGate;
+use super::gate::{NextTurn, PublishGate};
 use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
 use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader};
@@ -94,6 +94,7 @@ impl<P: Protocol> ClientSession<P> {
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
         self.leased.begin(&self.services.state, &self.out);
         self.silence.extend(now);
+        self.memory.note_unparsed(input.len());
         if self.awaits_turn() || self.waits_at_gate(now) {
             self.note_input(input.len());
             return 0;
@@ -126,8 +127,8 @@ impl<P: Protocol> ClientSession<P> {
             self.report_delivered(now);
         }
         self.deliver(Taking::ForClient, now);
-        if let Some(unparsed) = self.memory.unparsed() {
-            self.reserve_memory(unparsed, now, waker);
+        if self.memory.needs_reservation() {
+            self.reserve_memory(now, waker);
         }
         self.note_output(now);
     }
@@ -186,8 +187,8 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     #[inline(never)]
-    fn reserve_memory(&mut self, unparsed: usize, now: Timestamp, waker: &Waker) {
-        self.note_input(unparsed);
+    fn reserve_memory(&mut self, now: Timestamp, waker: &Waker) {
+        self.note_input(self.memory.unparsed());
         let reader = Reader {
             // A closing connection discards its input.
             wants_read: self.is_open() && self.wants_read(now),
@@ -438,8 +439,9 @@ impl<P: Protocol> ClientSession<P> {
 
     #[inline]
     fn is_gate_closed(&self) -> bool {
-        let is_copying = self.batches.is_copying();
-        self.gate.is_closed(&self.connection, is_copying, &self.handle, &self.services.state)
+        let input = NextTurn::Input { unparsed: self.memory.unparsed() };
+        let next = if self.batches.is_copying() { NextTurn::Copies } else { input };
+        self.gate.is_closed(&self.connection, next, &self.handle, &self.services.state)
     }
 
     /// Pauses the input if the node has no room for the publishes of another turn.

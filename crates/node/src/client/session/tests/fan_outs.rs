@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Body, ChannelKey, Command, NewRecord, QueueId, Value};
+use leveret_engine::{Body, ChannelKey, Command, NewRecord, QueueId, Timestamp, Value};
 use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
@@ -187,27 +187,55 @@ fn publish_of_the_protocol_itself_passes_only_to_other_queues() {
 }
 
 #[test]
-fn many_deferred_messages_stop_new_publishers_first_and_consumers_last() {
+fn many_deferred_messages_stop_large_first_publishes_first_and_consumers_last() {
     let mut wide = Wide::begun();
     wide.node.node.set_write_backlog(MIB);
     let memory = Arc::clone(wide.node.node.memory());
     memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
     let now = wide.node.now;
-    let mut clients = [(); 3].map(|()| wide.node.connect());
-    let [_, light, consumer] = &mut clients;
+    let mut clients = [(); 4].map(|()| wide.node.connect());
+    let [large, _new, light, consumer] = &mut clients;
+    begin_large_publish(large, now);
     publish(light, b'q', 1);
     light.flush(now);
     consume(consumer);
     consumer.flush(now);
     let mut others = memory.charge_in("/", MemoryUse::FanOuts, 0);
-    for (mib, waits) in
-        [(9, [false; 3]), (10, [true, false, false]), (40, [true, true, false]), (80, [true; 3])]
-    {
+    for (mib, waits) in [
+        (9, [false; 4]),
+        (10, [true, false, false, false]),
+        (40, [true, true, true, false]),
+        (80, [true; 4]),
+    ] {
         others.resize(mib * MIB);
         assert_eq!(clients.each_mut().map(|client| client.session.waits_at_gate(now)), waits);
     }
     wide.finish();
     assert_eq!(wide.client.confirms(now), [Some(true)]);
+}
+
+fn begin_large_publish(client: &mut Amqp, now: Timestamp) {
+    publish(client, b'q', 8 * KIB);
+    client.send_in_reads(4 * KIB, now);
+}
+
+#[test]
+fn deferred_messages_let_a_new_client_consume_but_not_send_a_large_message() {
+    let node = Standalone::new();
+    let queue = node.queue("q", &[]);
+    let memory = node.node.memory();
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    let _others = memory.charge_in("/", MemoryUse::FanOuts, 20 * MIB);
+    for (size, is_read) in [(4 * KIB, false), (KIB, true)] {
+        let mut publisher = node.connect();
+        publish(&mut publisher, b'q', size);
+        assert_eq!(publisher.send(node.now), is_read);
+    }
+    assert_eq!(n_ready(&node, queue), 1);
+    let mut consumer = node.connect();
+    consume(&mut consumer);
+    consumer.flush(node.now);
+    assert_eq!(consumer.received.len(), 1);
 }
 
 #[test]
@@ -216,7 +244,7 @@ fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
     let memory = node.node.memory();
     memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
     let mut client = node.connect();
-    let _others = memory.charge_in("/", MemoryUse::FanOuts, 20 * MIB);
+    let _others = memory.charge_in("/", MemoryUse::FanOuts, 60 * MIB);
     let throttle = node.node.state().letter_throttle();
     throttle.set_alarms(true, BTreeSet::new());
     for (disk_free, waits) in [(1 << 30, true), (0, false)] {
