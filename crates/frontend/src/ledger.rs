@@ -38,6 +38,9 @@ const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 /// cached routes and counters.
 const TRANSACTION_SHARE: u64 = 5;
 
+/// The divisor of the latter that gives the part which they keep while messages need the memory.
+const OPTIONAL_KEPT_SHARE: usize = 3;
+
 /// The totals of one node.
 #[derive(Debug)]
 pub struct ObjectLedger {
@@ -233,6 +236,8 @@ pub(crate) struct Entry {
     /// As they were when the object was created.
     pub(crate) bounds: Bounds,
     pub(crate) bytes: usize,
+    /// The use of the memory budget, to which [`Kind::Optional`] gives way.
+    pub(crate) budget_bytes: usize,
 }
 
 impl Entry {
@@ -248,9 +253,11 @@ impl Entry {
             Kind::Object => totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
             Kind::Transaction | Kind::Optional => 0,
         };
-        let stored_of_node = match self.kind {
+        let others_of_node = match self.kind {
             Kind::Object => totals.stored.of_node().min(node / STORED_SHARE),
-            Kind::Transaction | Kind::Optional => 0,
+            Kind::Transaction => 0,
+            // Both together would raise the memory alarm, which stops every publisher.
+            Kind::Optional => self.budget_bytes.min(node - node / OPTIONAL_KEPT_SHARE),
         };
         let pool = totals.pool(self.kind);
         let own = pool.by_connection.get(&self.connection).unwrap_or(&0) + added;
@@ -263,7 +270,7 @@ impl Entry {
         if of_vhost + stored_of_vhost > usable(vhost) {
             return Err(ObjectRefusal { bound: ClientBound::Vhost, limit: vhost });
         }
-        if of_node + stored_of_node > usable(node) {
+        if of_node + others_of_node > usable(node) {
             return Err(ObjectRefusal { bound: ClientBound::Node, limit: node });
         }
         pool.by_connection.insert(self.connection, own);

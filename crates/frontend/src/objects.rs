@@ -82,6 +82,7 @@ impl ObjectCharge {
                 kind,
                 bounds: ledger.bounds(kind, &broker.topology()),
                 bytes: 0,
+                budget_bytes: 0,
             })
         }))
     }

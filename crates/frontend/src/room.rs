@@ -19,14 +19,17 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Reads the client's bounds at first and after a refusal, which it ends. The caller must hold
-    /// no guard of the topology.
+    /// Reads the use of the memory budget, and the client's bounds at first and after a refusal,
+    /// which it ends. The caller must hold no guard of the topology.
     #[inline]
     pub(crate) fn prepare<B: Broker>(&mut self, client: &ClientState, broker: &B) {
         match &mut self.charge.0 {
             None => self.charge = ObjectCharge::of_kind(Kind::Optional, client, broker),
             Some(entry) if self.is_refused => entry.read_bounds(&broker.topology()),
             Some(_) => {}
+        }
+        if let Some(entry) = &mut self.charge.0 {
+            entry.budget_bytes = broker.environment().memory.used();
         }
         self.end_refusal();
     }
@@ -64,4 +67,33 @@ impl Room {
 
 fn charged(bytes: usize) -> usize {
     bytes - bytes % ROOM_STEP_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_model::{ConnectionId, Timestamp};
+
+    use super::*;
+    use crate::memory::MemoryUse;
+    use crate::testing::FakeNode;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn messages_take_up_to_two_thirds_of_the_room() {
+        // The bound is 48 MiB, of which 6 are reserved for modest connections.
+        for (message_mib, room_mib) in [(0, 42), (10, 32), (32, 10), (100, 10)] {
+            let node = FakeNode::new(Timestamp(1));
+            node.objects.set_memory(240 << 20);
+            let _messages =
+                node.environment().memory.charge(MemoryUse::Messages, message_mib * MIB);
+            let take = |id| {
+                let mut room = Room::default();
+                room.prepare(&ClientState::new(ConnectionId(id), crate::Peer::default()), &node);
+                room.take(MIB).then_some(room)
+            };
+            let rooms = Vec::from_iter((0..100).filter_map(take));
+            assert_eq!(rooms.len(), room_mib, "beside {message_mib} MiB");
+        }
+    }
 }
