@@ -56,8 +56,9 @@ const READ_SIZE: usize = 256 * 1024;
 /// less, which happens with frames larger than [`READ_SIZE`].
 const READ_ROOM: usize = 16 * 1024;
 
-/// The rounds of read, process and write per poll before the task yields.
+/// The rounds of read, process and write, and the milliseconds, after which a poll yields.
 const ROUNDS: usize = 4;
+const POLL_MS_MAX: u64 = 2;
 
 /// A client that acknowledges this many messages in one read is busy and likely to send more.
 const BUSY_ACKS: u64 = 128;
@@ -421,11 +422,15 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     }
 
     fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
+        let mut began_at = None;
         for _ in 0..ROUNDS {
             if let Some(end) = self.refusal() {
                 return Poll::Ready(end);
             }
             let now = self.clock.now();
+            if now.since(*began_at.get_or_insert(now)) > POLL_MS_MAX {
+                break;
+            }
             if self.stream.has_ended() {
                 self.session.note_client_left(now);
             }

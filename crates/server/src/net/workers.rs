@@ -10,6 +10,7 @@
 mod cost;
 mod group;
 mod poller;
+mod run_queue;
 mod schedule;
 mod socket;
 mod task;

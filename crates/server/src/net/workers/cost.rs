@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use super::run_queue::Weight;
 use super::schedule::BACKLOG_NS;
 
 /// One turn in this many is measured. It is prime, so that alternating kinds of turn all count.
@@ -20,19 +21,51 @@ const SHORT_NS: u64 = 50_000;
 /// The estimate of a new task, in nanoseconds. A burst of new connections thus counts as load.
 const INITIAL_NS: u64 = 20_000;
 
-/// A moving average of sampled turns. Only the thread that runs the task writes it.
+/// The recent CPU time from which a task is heavy, in nanoseconds. A TLS handshake takes less.
+const HEAVY_NS: u64 = 2_000_000;
+
+/// The most recent CPU time that counts, so that ten short turns make any task light again.
+const RECENT_NS_MAX: u64 = 16 * HEAVY_NS;
+
+/// The divisor of the recent CPU time that gives the part which each turn forgets. A publisher thus
+/// stays heavy over the short turns that write its confirms.
+const FORGOTTEN_SHARE: u64 = 4;
+
+/// The costs of one task. Its turns do not overlap, and a lost update only blurs an estimate.
 pub(super) struct Cost {
+    /// A moving average of sampled turns.
     ns: AtomicU64,
     n_turns: AtomicU64,
+    /// A fading sum of the turns that [`LongTurns`] has measured.
+    recent_ns: AtomicU64,
 }
 
 impl Cost {
     pub(super) fn new() -> Self {
-        Self { ns: AtomicU64::new(INITIAL_NS), n_turns: AtomicU64::new(0) }
+        Self {
+            ns: AtomicU64::new(INITIAL_NS),
+            n_turns: AtomicU64::new(0),
+            recent_ns: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn ns(&self) -> u64 {
         self.ns.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn weight(&self) -> Weight {
+        if self.recent_ns.load(Ordering::Relaxed) < HEAVY_NS {
+            Weight::Light
+        } else {
+            Weight::Heavy
+        }
+    }
+
+    /// Records the result of [`LongTurns::measure`].
+    pub(super) fn note_turn(&self, long_ns: u64) {
+        let before = self.recent_ns.load(Ordering::Relaxed);
+        let recent_ns = before - before / FORGOTTEN_SHARE + long_ns;
+        self.recent_ns.store(recent_ns.min(RECENT_NS_MAX), Ordering::Relaxed);
     }
 
     /// Runs a turn, and updates the estimate if the turn is sampled.
@@ -57,6 +90,25 @@ impl Cost {
     }
 }
 
+/// Measures every long turn of one thread, without a system call for the short ones.
+#[derive(Default)]
+pub(super) struct LongTurns {
+    /// The thread's CPU time after the last one.
+    cpu_ns: u64,
+}
+
+impl LongTurns {
+    /// Returns the most CPU time that the turn can have used which has just ended after
+    /// `elapsed_ns`, or 0 if it was short.
+    pub(super) fn measure(&mut self, elapsed_ns: u64, cpu_ns: impl Fn() -> u64) -> u64 {
+        if elapsed_ns < HEAVY_NS / 2 {
+            return 0;
+        }
+        let before = std::mem::replace(&mut self.cpu_ns, cpu_ns());
+        elapsed_ns.min(self.cpu_ns - before)
+    }
+}
+
 /// Returns the CPU time of the current thread.
 pub(super) fn thread_cpu_ns() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -75,6 +127,29 @@ mod tests {
             cost.measure(|| panic!("the clock was read"), || ());
         }
         assert_eq!(cost.ns(), INITIAL_NS);
+    }
+
+    #[test]
+    fn task_is_heavy_for_some_turns_after_a_long_one() {
+        for (long_ns, n_heavy_turns) in
+            [(HEAVY_NS - 1, 0), (2 * HEAVY_NS, 3), (1000 * HEAVY_NS, 10)]
+        {
+            let cost = Cost::new();
+            cost.note_turn(long_ns);
+            for _ in 0..n_heavy_turns {
+                assert_eq!(cost.weight(), Weight::Heavy);
+                cost.note_turn(0);
+            }
+            assert_eq!(cost.weight(), Weight::Light);
+        }
+    }
+
+    #[test]
+    fn preemption_between_long_turns_does_not_count() {
+        let mut turns = LongTurns::default();
+        assert_eq!(turns.measure(SHORT_NS, || panic!("the clock was read")), 0);
+        assert_eq!(turns.measure(HEAVY_NS, || 9 * HEAVY_NS), HEAVY_NS);
+        assert_eq!(turns.measure(5 * HEAVY_NS, || 9 * HEAVY_NS + SHORT_NS), SHORT_NS);
     }
 
     #[test]

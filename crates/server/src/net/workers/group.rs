@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tracing::warn;
 
 use super::Workers;
+use super::cost::{LongTurns, thread_cpu_ns};
 use super::poller::Poller;
 use super::schedule::{Help, Pass, Rest, Schedule, Step};
 use super::socket::Socket;
@@ -216,15 +217,17 @@ impl Group {
         let me = Worker(thread::current());
         let mut now_ns = self.now_ns();
         let mut wakers = Vec::new();
+        let mut long_turns = LongTurns::default();
         let mut state = self.state.lock();
         while !state.is_stopped {
             match state.schedule.next(&me, now_ns) {
                 Step::Run(task, turn) => {
                     self.unlock(state);
                     let is_woken = task.run();
-                    now_ns = self.now_ns();
+                    let began_at_ns = std::mem::replace(&mut now_ns, self.now_ns());
+                    task.cost.note_turn(long_turns.measure(now_ns - began_at_ns, thread_cpu_ns));
                     state = self.state.lock();
-                    state.schedule.finish(turn);
+                    state.schedule.finish(turn, now_ns);
                     if is_woken && !state.is_stopped {
                         state.push(task);
                     }
@@ -292,7 +295,8 @@ impl Group {
 impl State {
     fn push(&mut self, task: Arc<Task>) {
         let cost_ns = task.cost.ns();
-        self.schedule.push(task, cost_ns);
+        let weight = task.cost.weight();
+        self.schedule.push(task, cost_ns, weight);
     }
 }
 

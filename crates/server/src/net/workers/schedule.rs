@@ -7,7 +7,7 @@
 //! A *pass* begins when a task asks to be woken at its end. It lasts until no task is queued and no
 //! socket is ready, or for [`PASS_NS_MAX`].
 
-use std::collections::VecDeque;
+use super::run_queue::{RunQueue, Weight};
 
 /// The load per busy thread, in nanoseconds. It is many times the cost of waking a thread, and
 /// about the longest that a ready connection waits while threads are asleep.
@@ -28,7 +28,7 @@ const REPLACEMENTS_MAX: usize = 256;
 /// The run queue of tasks `T`, and the state of the threads `W` that serve it.
 pub(super) struct Schedule<T, W> {
     /// The ready tasks with their costs.
-    queue: VecDeque<(T, u64)>,
+    queue: RunQueue<(T, u64)>,
     load_ns: u64,
     /// The number of regular threads.
     size: usize,
@@ -94,6 +94,8 @@ pub(super) enum Step<T> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Running {
     cost_ns: u64,
+    weight: Weight,
+    began_at_ns: u64,
     n_stalls: u64,
 }
 
@@ -123,7 +125,7 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     /// Creates the schedule of `size` threads, which start busy.
     pub(super) fn new(size: usize) -> Self {
         Self {
-            queue: VecDeque::new(),
+            queue: RunQueue::new(),
             load_ns: 0,
             size,
             n_threads: size,
@@ -143,15 +145,15 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
 
     /// Queues a task whose turns take about `cost_ns`. One task can occupy only one thread, so its
     /// cost is capped.
-    pub(super) fn push(&mut self, task: T, cost_ns: u64) {
+    pub(super) fn push(&mut self, task: T, cost_ns: u64, weight: Weight) {
         let cost_ns = cost_ns.min(BACKLOG_NS);
         self.load_ns += cost_ns;
-        self.queue.push_back((task, cost_ns));
+        self.queue.push((task, cost_ns), weight);
     }
 
     /// Drops the queued tasks, when the group stops.
     pub(super) fn clear(&mut self) {
-        self.load_ns -= self.queue.drain(..).map(|(_, cost_ns)| cost_ns).sum::<u64>();
+        self.load_ns -= self.queue.drain().map(|(_, cost_ns)| cost_ns).sum::<u64>();
     }
 
     /// Returns the next step of a busy thread.
@@ -171,10 +173,11 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
             self.poller = Poller::Returning;
             return Step::Poll { wait: false };
         }
-        if let Some((task, cost_ns)) = self.queue.pop_front() {
+        if let Some(((task, cost_ns), weight)) = self.queue.pop(now_ns) {
             self.n_running += 1;
             (self.has_run, self.watchdog.has_progress) = (true, true);
-            return Step::Run(task, Running { cost_ns, n_stalls: self.watchdog.n_stalls });
+            let n_stalls = self.watchdog.n_stalls;
+            return Step::Run(task, Running { cost_ns, weight, began_at_ns: now_ns, n_stalls });
         }
         self.n_busy -= 1;
         if can_poll && self.n_busy < self.n_wanted() {
@@ -203,7 +206,10 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     }
 
     /// Records the end of a turn.
-    pub(super) fn finish(&mut self, turn: Running) {
+    pub(super) fn finish(&mut self, turn: Running, now_ns: u64) {
+        if turn.weight == Weight::Heavy {
+            self.queue.note_heavy_turn(now_ns - turn.began_at_ns, now_ns);
+        }
         self.n_running -= 1;
         self.n_stalled -= usize::from(turn.n_stalls != self.watchdog.n_stalls);
         self.load_ns -= turn.cost_ns;

@@ -20,7 +20,7 @@ fn idle(size: usize) -> Numbers {
 fn ready(size: usize, n: u32, cost_ns: u64) -> Numbers {
     let mut schedule = idle(size);
     schedule.polled(0);
-    (0..n).for_each(|task| schedule.push(task, cost_ns));
+    (0..n).for_each(|task| schedule.push(task, cost_ns, Weight::Light));
     schedule
 }
 
@@ -37,7 +37,7 @@ fn short_turns_stay_on_one_thread() {
     for _ in 0..20 {
         let turn = run(&mut schedule, 0);
         assert_eq!(schedule.help(), None);
-        schedule.finish(turn);
+        schedule.finish(turn, 0);
     }
     assert_eq!(schedule.next(&0, 0), Step::Poll { wait: true });
 }
@@ -57,7 +57,7 @@ fn another_thread_polls_during_a_long_turn() {
     assert_eq!((schedule.help(), schedule.help()), (Some(Help::Sleeper(3)), None));
     assert_eq!(schedule.rest(&3), Rest::Over);
     assert_eq!(schedule.next(&3, 0), Step::Poll { wait: true });
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     assert_eq!(schedule.next(&0, 0), Step::Sleep);
 }
 
@@ -65,7 +65,7 @@ fn another_thread_polls_during_a_long_turn() {
 fn burst_from_another_thread_costs_one_wake_up() {
     let mut schedule = idle(4);
     let mut push = |task| {
-        schedule.push(task, SHORT_NS);
+        schedule.push(task, SHORT_NS, Weight::Light);
         schedule.help()
     };
     assert_eq!((0..40).filter_map(&mut push).collect::<Vec<_>>(), [Help::Poller]);
@@ -80,20 +80,30 @@ fn sockets_are_checked_while_the_queue_is_never_empty() {
 }
 
 #[test]
+fn light_task_waits_for_one_heavy_turn_only() {
+    let mut schedule = ready(1, 0, 0);
+    (0..3).for_each(|task| schedule.push(task, SHORT_NS, Weight::Heavy));
+    let turn = run(&mut schedule, 0);
+    schedule.push(3, SHORT_NS, Weight::Light);
+    schedule.finish(turn, SHORT_NS);
+    assert!(matches!(schedule.next(&0, SHORT_NS), Step::Run(3, _)));
+}
+
+#[test]
 fn pass_ends_when_no_task_and_no_socket_is_ready() {
     let mut schedule = ready(1, 2, SHORT_NS);
     let turn = run(&mut schedule, 0);
     let pass = schedule.join_pass().unwrap();
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     let turn = run(&mut schedule, 0);
     assert_eq!(schedule.join_pass(), Some(pass));
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     assert_eq!(schedule.next(&0, 0), Step::Poll { wait: false });
     schedule.polled(0);
     assert!(schedule.is_in(pass));
     assert_eq!(schedule.next(&0, 0), Step::EndPass);
     assert!(!schedule.is_in(pass));
-    schedule.push(0, SHORT_NS);
+    schedule.push(0, SHORT_NS, Weight::Light);
     run(&mut schedule, 0);
     assert_eq!(schedule.join_pass(), None, "no other task is waiting");
 }
@@ -103,7 +113,7 @@ fn pass_ends_at_its_limit_while_tasks_are_queued() {
     let mut schedule = ready(1, 3, SHORT_NS);
     let turn = run(&mut schedule, 0);
     schedule.join_pass().unwrap();
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     assert_eq!(schedule.next(&0, PASS_NS_MAX), Step::EndPass);
 }
 
@@ -112,7 +122,7 @@ fn another_thread_ends_the_pass_of_a_blocked_one() {
     let mut schedule = ready(2, 2, SHORT_NS);
     let turn = run(&mut schedule, 0);
     schedule.join_pass().unwrap();
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     run(&mut schedule, 0);
     schedule.block();
     assert_eq!(schedule.help(), Some(Help::Sleeper(1)));
@@ -131,14 +141,14 @@ fn watchdog_replaces_a_stalled_thread_until_its_turn_ends() {
     schedule.tick();
     assert_eq!(schedule.help(), Some(Help::Sleeper(1)));
     assert_eq!(schedule.next(&1, 0), Step::Poll { wait: true });
-    schedule.finish(turn);
+    schedule.finish(turn, 0);
     assert_eq!(schedule.n_wanted(), 1);
 
     // No thread sleeps now, so none would notice another stall.
-    schedule.push(1, SHORT_NS);
+    schedule.push(1, SHORT_NS, Weight::Light);
     run(&mut schedule, 0);
     assert_eq!(schedule.help(), None);
-    schedule.push(2, SHORT_NS);
+    schedule.push(2, SHORT_NS, Weight::Light);
     assert_eq!(schedule.help(), Some(Help::Poller));
 }
 
@@ -148,7 +158,7 @@ fn watchdog_pauses_until_the_next_turn() {
     (0..IDLE_TICKS_MAX).for_each(|_| schedule.tick());
     assert_eq!((schedule.help(), schedule.rest(&1)), (None, Rest::UntilUnparked));
     schedule.polled(0);
-    schedule.push(0, SHORT_NS);
+    schedule.push(0, SHORT_NS, Weight::Light);
     run(&mut schedule, 0);
     assert_eq!((schedule.help(), schedule.rest(&1)), (Some(Help::Sleeper(1)), Rest::OneTick));
 }
@@ -165,7 +175,7 @@ fn blocked_threads_are_replaced_up_to_the_limit() {
     schedule.clear();
     for turn in turns {
         schedule.unblock();
-        schedule.finish(turn);
+        schedule.finish(turn, 0);
     }
     (0..=REPLACEMENTS_MAX).for_each(|thread| _ = schedule.next(&thread, 0));
     assert_eq!((schedule.n_threads, schedule.sleepers.len()), (2, 1), "a poller and a spare");
@@ -187,7 +197,8 @@ fn some_thread_always_serves_the_queue_and_the_sockets() {
         let mut threads: Vec<_> = (0..size).map(|_| Doing::Deciding).collect();
         for now_ns in (0..2000).map(|step| step * 20_000) {
             if random.random_bool(0.2) {
-                schedule.push(0, random.random_range(0..BACKLOG_NS));
+                let weight = if random.random_bool(0.3) { Weight::Heavy } else { Weight::Light };
+                schedule.push(0, random.random_range(0..BACKLOG_NS), weight);
                 schedule.help();
             }
             let thread = random.random_range(0..size);
@@ -200,7 +211,7 @@ fn some_thread_always_serves_the_queue_and_the_sockets() {
                     Step::Exit => panic!("no thread was replaced"),
                 },
                 Doing::Running(turn) => {
-                    schedule.finish(turn);
+                    schedule.finish(turn, now_ns);
                     Doing::Deciding
                 }
                 Doing::Polling => {
