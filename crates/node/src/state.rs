@@ -11,6 +11,7 @@ mod fan_outs;
 mod histories;
 mod huge_turns;
 mod ids;
+mod index_growth;
 mod journal;
 mod lease;
 mod letter_room;
@@ -296,6 +297,12 @@ impl NodeState {
     /// Returns whether the queues are short of memory.
     pub(crate) fn shortage(&self) -> &Shortage {
         &self.shortage
+    }
+
+    /// Returns whether work that goes in steps must wait until consumers free the disk or memory.
+    pub(crate) fn are_steps_paused(&self) -> bool {
+        self.journal().pressure().index_growth.is_excessive()
+            || self.letter_throttle().is_disk_exhausted()
     }
 
     /// Returns the totals of what clients have created.

@@ -42,7 +42,9 @@ impl DeferredFanOut {
     ) -> Self {
         let mut block = Block::new();
         block.push_with(fan_out.record, sections);
-        let list_bytes = size_of_val(fan_out.queues) + size_of_val(fan_out.copies);
+        // That is what the list takes if the connection ends.
+        let n_recipients = fan_out.queues.len() + fan_out.copies.len();
+        let list_bytes = n_recipients * size_of::<Recipient>() + size_of_val(fan_out.copies);
         Self {
             _charge: charge(untracked_bytes(&block) + list_bytes),
             block,
@@ -102,9 +104,10 @@ impl DeferredFanOut {
     ) -> Option<state::FanOut> {
         let run = |(channel, first_tag)| ConfirmRun { first_record: 0, n: 1, channel, first_tag };
         let confirm = self.confirm.map(run);
+        let n_remaining = self.remaining().count();
         let queues = self.queues[self.n_queues_served..].iter().map(|queue| (*queue, None));
         let copies = self.copies.into_iter().skip(self.n_copies_served);
-        let mut recipients = VecDeque::new();
+        let mut recipients = VecDeque::with_capacity(n_remaining);
         for (queue, copy) in queues.chain(copies.map(|copy| (copy.queue, Some(Box::new(copy))))) {
             if let Some(cell) = find(queue) {
                 recipients.push_back(Recipient { cell, confirm, number: 0, copy });

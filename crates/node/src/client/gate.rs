@@ -98,13 +98,13 @@ impl PublishGate {
             return true;
         }
         let memory = state.memory();
-        // Any further input may add one. On a full disk they make no progress, until a new consumer
-        // frees it.
+        // Any further input may add one. While they are paused, an alarm stops publishers, and a new
+        // consumer must get in.
         if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE)
             && let NextTurn::Input { unparsed } = next
             && memory.used_for(MemoryUse::FanOuts) > self.fan_out_limit(connection, unparsed, state)
             && holds_much(handle, state)
-            && !state.letter_throttle().is_disk_exhausted()
+            && !state.are_steps_paused()
         {
             return true;
         }

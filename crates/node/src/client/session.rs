@@ -404,7 +404,7 @@ impl<P: Protocol> ClientSession<P> {
             // It keeps no place in line that it could not use.
             return self.memory.release_commit();
         }
-        if self.is_gate_closed() || self.services.state.letter_throttle().is_disk_exhausted() {
+        if self.is_gate_closed() || self.services.state.are_steps_paused() {
             self.pause.begin_at_gate(self.handle.id, now);
         } else if self.batches.is_copying() {
             self.note_continued(now);

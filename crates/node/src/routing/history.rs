@@ -173,7 +173,7 @@ impl Router {
     /// A replay waits for other nodes only if its own queues have publishes to confirm.
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
-        if room.are_queues_full() || self.state.letter_throttle().is_disk_exhausted() {
+        if room.are_queues_full() || self.state.are_steps_paused() {
             return false;
         }
         let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };

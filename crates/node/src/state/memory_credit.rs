@@ -188,6 +188,10 @@ impl MemoryCredit {
     /// Answers all requests, or only the oldest while a huge message is in memory. Each member may
     /// be waiting to pass that message on, and any credit admits it.
     pub(crate) fn grant(&self) {
+        // The alarm does not stop the fan-outs of other nodes either.
+        if self.journal.pressure().index_growth.is_excessive() {
+            return;
+        }
         let has_huge = self.memory.has_huge();
         let mut requests = self.requests.lock();
         let n = if has_huge { requests.len().min(1) } else { requests.len() };

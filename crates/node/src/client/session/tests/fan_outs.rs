@@ -11,6 +11,7 @@ use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use super::{KIB, MIB, ack, consume, n_ready, pass, publish};
+use crate::state::LetterRoom;
 use crate::testing::amqp::{Amqp, Standalone, bind};
 
 const N_QUEUES: usize = 6;
@@ -91,6 +92,17 @@ impl Wide {
     /// Makes the connection wait, as an unavailable queue does.
     fn stall(&self) {
         self.client.session.handle.unconfirmed.add(64 * MIB);
+    }
+
+    /// Raises an alarm, during which the indexes of the queues grow by far too much.
+    fn outgrow_alarm(&self, reason: &str) {
+        self.node.node.set_alarm(Some(reason.into()));
+        self.note_index(0);
+        self.note_index(MIB);
+    }
+
+    fn note_index(&self, bytes: usize) {
+        self.node.node.state().journal().pressure().index_growth.note_check(bytes, MIB);
     }
 
     fn used_for(&self, purpose: MemoryUse) -> usize {
@@ -251,6 +263,68 @@ fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
         throttle.ledger().disk_free = Some(disk_free);
         assert_eq!(client.session.waits_at_gate(node.now), waits);
     }
+}
+
+#[test]
+fn copies_wait_while_the_indexes_outgrow_a_memory_alarm() {
+    for (reason, n_copies) in [("low on memory", 0), ("low on disk", 2)] {
+        let mut wide = Wide::begun();
+        wide.outgrow_alarm(reason);
+        assert_eq!(wide.step(), n_copies, "{reason}");
+        wide.note_index(0);
+        wide.node.now = wide.node.now.plus(100);
+        wide.finish();
+        assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
+    }
+}
+
+#[test]
+fn commit_waits_between_its_messages_while_the_indexes_outgrow_an_alarm() {
+    let mut wide = Wide::new();
+    wide.client.call(Amqp::TX_SELECT);
+    for _ in 0..3 {
+        wide.client.publish_body(("amq.fanout", ""), &[], None, &[0; 10]);
+        publish(&mut wide.client, b'q', 200 * KIB);
+    }
+    wide.client.call(Amqp::TX_COMMIT);
+    wide.client.send(wide.node.now);
+    assert!(wide.client.session.awaits_turn());
+    wide.outgrow_alarm("low on memory");
+    assert_eq!(wide.step(), 0);
+    wide.note_index(0);
+    wide.node.now = wide.node.now.plus(100);
+    (0..10).for_each(|_| _ = wide.step());
+    assert_eq!(wide.n_copies(), 3 * (N_QUEUES + 1));
+}
+
+#[test]
+fn paused_copies_stop_wide_letters_but_no_new_consumer() {
+    let wide = Wide::new();
+    let memory = wide.node.node.memory();
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    let _others = memory.charge_in("/", MemoryUse::FanOuts, 100 * MIB);
+    wide.outgrow_alarm("low on memory");
+    assert!(!wide.node.connect().session.waits_at_gate(wide.node.now));
+    let room = LetterRoom(wide.node.node.state());
+    assert_eq!(["amq.fanout", ""].map(|exchange| room.admits("/", exchange, 1)), [false, true]);
+}
+
+#[test]
+fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
+    let mut wide = Wide::new();
+    wide.node.node.memory().set_limits(MemoryLimits::new(64 * KIB, MIB));
+    wide.node.node.state().journal().pressure().index_growth.set_alarm(true);
+    for n_rounds in 0.. {
+        wide.node.node.limit_memory(KIB);
+        wide.node.pass(100);
+        if wide.node.node.state().are_steps_paused() {
+            break;
+        }
+        assert!(n_rounds < 100, "the indexes do not count");
+        wide.client.publish_body(("amq.fanout", ""), &[], None, &[0; 5 * KIB]);
+        wide.client.send(wide.node.now);
+    }
+    assert!(wide.n_copies() > N_QUEUES);
 }
 
 #[test]
