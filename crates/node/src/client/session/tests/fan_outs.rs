@@ -316,6 +316,7 @@ fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
     wide.node.node.state().journal().pressure().index_growth.set_alarm(true);
     for n_rounds in 0.. {
         wide.node.node.limit_memory(KIB);
+        wide.node.sync();
         wide.node.pass(100);
         if wide.node.node.state().are_steps_paused() {
             break;
