@@ -236,7 +236,7 @@ pub(crate) struct Entry {
     /// As they were when the object was created.
     pub(crate) bounds: Bounds,
     pub(crate) bytes: usize,
-    /// The use of the memory budget, to which [`Kind::Optional`] gives way.
+    /// The use of the memory budget, which lowers the node's bound for [`Kind::Optional`].
     pub(crate) budget_bytes: usize,
 }
 

@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use self::huge_turns::HugeTurns;
+use self::index_growth::IndexGrowth;
 use self::memory_credit::MemoryCredit;
 use self::replays::ReplayLine;
 use self::shortage::Shortage;
@@ -299,10 +300,13 @@ impl NodeState {
         &self.shortage
     }
 
-    /// Returns whether work that goes in steps must wait until consumers free the disk or memory.
+    pub(crate) fn index_growth(&self) -> &IndexGrowth {
+        &self.journal().pressure().index_growth
+    }
+
+    /// Returns whether clients' work that goes in steps waits for consumers to free disk or memory.
     pub(crate) fn are_steps_paused(&self) -> bool {
-        self.journal().pressure().index_growth.is_excessive()
-            || self.letter_throttle().is_disk_exhausted()
+        self.index_growth().stops_clients() || self.letter_throttle().is_disk_exhausted()
     }
 
     /// Returns the totals of what clients have created.

@@ -33,8 +33,8 @@ const FAN_OUT_SHARE: usize = 4;
 /// their connections, so nothing else bounds them.
 const CONSUMER_FAN_OUT_BUDGETS: usize = 2;
 
-/// The input below which a connection that has not published counts as light. It fits the requests
-/// with which a client opens a channel and subscribes.
+/// The input below which a connection that has not published counts as a consumer. It fits the
+/// requests with which a client opens a channel and subscribes.
 const FIRST_INPUT_BYTES: usize = 2 * 1024;
 
 /// Returns how many bytes a turn may add to queues while the node has room.
@@ -98,13 +98,11 @@ impl PublishGate {
             return true;
         }
         let memory = state.memory();
-        // Any further input may add one. While they are paused, an alarm stops publishers, and a new
-        // consumer must get in.
+        // Any further input may add one.
         if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE)
             && let NextTurn::Input { unparsed } = next
             && memory.used_for(MemoryUse::FanOuts) > self.fan_out_limit(connection, unparsed, state)
             && holds_much(handle, state)
-            && !state.are_steps_paused()
         {
             return true;
         }
@@ -139,13 +137,14 @@ impl PublishGate {
         let budget = state.memory().limits().total;
         let input =
             unparsed + connection.incomplete_input().buffered + connection.held_input_bytes();
-        let has_large_first_input = !has_published(connection) && input >= FIRST_INPUT_BYTES;
-        if is_consumer(connection) {
-            CONSUMER_FAN_OUT_BUDGETS * budget
-        } else if self.is_heavy(connection) || has_large_first_input {
-            budget / FAN_OUT_SHARE
-        } else {
-            budget
+        let is_new = !has_published(connection);
+        let may_consume = is_consumer(connection) || is_new && input < FIRST_INPUT_BYTES;
+        // During a pause an alarm stops nearly all publishes, and only consumers can end it.
+        match (may_consume, state.are_steps_paused()) {
+            (true, true) => usize::MAX,
+            (true, false) | (false, true) => CONSUMER_FAN_OUT_BUDGETS * budget,
+            (false, false) if is_new || self.is_heavy(connection) => budget / FAN_OUT_SHARE,
+            (false, false) => budget,
         }
     }
 }

@@ -368,7 +368,11 @@ impl<P: Protocol> ClientSession<P> {
     /// Returns whether publishes wait for room on any node. That time does not count for a close.
     #[doc(hidden)]
     pub fn awaits_room(&self) -> bool {
-        self.awaits_turn() || self.services.origin.publishes().holds_back(&self.handle)
+        // The node takes paused copies over, and the client's deliveries may be what must be freed.
+        let is_copying = self.batches.is_copying() && !self.services.state.are_steps_paused();
+        is_copying
+            || !self.local.awaiting_turn.is_empty()
+            || self.services.origin.publishes().holds_back(&self.handle)
     }
 
     /// Restarts the time of a close that waits for publishes, until the leaders have answered.

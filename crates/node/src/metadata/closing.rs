@@ -126,6 +126,10 @@ impl QueueCloser {
 
     fn step(&self, sending: &mut Sending, turn: &mut Turn<'_>) {
         let Sending { cell, meta, letters, last_step } = sending;
+        if self.state.index_growth().stops_all() {
+            // Consumers end that wait, so it is no stall.
+            *last_step = turn.now;
+        }
         let n_unanswered = self.state.letters().n_unanswered(cell.id);
         let n_max = LetterRoom(&self.state).step_of(meta, n_unanswered > 0);
         // A node that is not current may be missing a binding.

@@ -91,6 +91,8 @@ impl<'a> Resources<'a> {
 
     /// Runs a step of those replays, for a caller that does not run the node's timers yet.
     pub fn continue_replays(self, now: Timestamp) {
+        // No consumer can connect yet, so a pause would never end.
+        self.state.index_growth().set_alarm(false);
         self.router.copier().continue_fan_outs(&mut Turn::new(now));
         self.router.continue_replays(&mut Turn::new(now));
     }

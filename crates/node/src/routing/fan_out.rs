@@ -154,7 +154,8 @@ impl Copier {
     fn may_copy_more(&self, bytes: usize) -> bool {
         bytes < self.state.journal().step_bytes()
             && LetterRoom(&self.state).has_room_for_copies()
-            && !self.state.are_steps_paused()
+            && !self.state.letter_throttle().is_disk_exhausted()
+            && !self.state.index_growth().stops_all()
     }
 }
 

@@ -123,7 +123,7 @@ impl LetterRoom<'_> {
     pub(crate) fn is_full(self) -> bool {
         self.0.fan_outs().is_busy()
             || !self.has_room_for_copies()
-            || self.0.journal().pressure().index_growth.is_excessive()
+            || self.0.index_growth().stops_all()
     }
 
     pub(crate) fn has_room_for_copies(self) -> bool {

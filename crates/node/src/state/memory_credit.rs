@@ -188,14 +188,12 @@ impl MemoryCredit {
     /// Answers all requests, or only the oldest while a huge message is in memory. Each member may
     /// be waiting to pass that message on, and any credit admits it.
     pub(crate) fn grant(&self) {
-        // The alarm does not stop the fan-outs of other nodes either.
-        if self.journal.pressure().index_growth.is_excessive() {
-            return;
-        }
-        let has_huge = self.memory.has_huge();
+        // An alarm does not stop the fan-outs of other nodes, so they wait here.
+        let stops_others = self.journal.pressure().index_growth.stops_all();
+        let n_max = if self.memory.has_huge() { 1 } else { usize::MAX };
         let mut requests = self.requests.lock();
-        let n = if has_huge { requests.len().min(1) } else { requests.len() };
-        let granted = Vec::from_iter(requests.drain(..n));
+        let is_due = |node: &mut NodeId| !stops_others || *node == self.peers.me();
+        let granted = Vec::from_iter(requests.extract_if(.., is_due).take(n_max));
         drop(requests);
         for node in granted {
             if node == self.peers.me() {

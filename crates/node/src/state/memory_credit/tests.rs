@@ -120,15 +120,17 @@ fn member_with_a_huge_message_grants_only_the_oldest_request() {
 }
 
 #[test]
-fn member_grants_nothing_while_its_indexes_outgrow_an_alarm() {
+fn member_grants_only_to_itself_while_its_indexes_outgrow_an_alarm() {
     let broker = crate::testing::amqp::Standalone::new();
     let credit = broker.node.state().memory_credit();
-    let growth = &broker.node.state().journal().pressure().index_growth;
+    let growth = broker.node.state().index_growth();
     growth.set_alarm(true);
     growth.note_check(0, SHARE);
-    for (index_bytes, n_waiting) in [(SHARE, 1), (0, 0)] {
+    let other = NodeId(99);
+    for (index_bytes, waiting) in [(SHARE, vec![other]), (0, vec![])] {
         growth.note_check(index_bytes, SHARE);
+        credit.note_request(other);
         credit.note_request(credit.peers.me());
-        assert_eq!(credit.requests.lock().len(), n_waiting);
+        assert_eq!(*credit.requests.lock(), waiting);
     }
 }

@@ -3,7 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the schedule needs a finer clock than the node")]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::Arc;
 use std::task::Waker;
@@ -32,6 +32,8 @@ const INTERRUPT: Token = Token(usize::MAX);
 thread_local! {
     /// The group of this thread, unless the thread is in slow work.
     static CURRENT: RefCell<Option<Arc<Group>>> = const { RefCell::new(None) };
+    /// Whether the current turn has had slow work, which keeps no other task waiting.
+    static WAS_REPLACED: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(super) struct Group {
@@ -155,6 +157,7 @@ impl Group {
     /// this thread is not a worker or is already replaced.
     pub(super) fn replace_current_thread() -> Option<Replaced> {
         let group = CURRENT.take()?;
+        WAS_REPLACED.set(true);
         let mut state = group.state.lock();
         state.schedule.block();
         group.unlock(state);
@@ -225,7 +228,8 @@ impl Group {
                     self.unlock(state);
                     let is_woken = task.run();
                     let began_at_ns = std::mem::replace(&mut now_ns, self.now_ns());
-                    task.cost.note_turn(long_turns.measure(now_ns - began_at_ns, thread_cpu_ns));
+                    let long_ns = long_turns.measure(now_ns - began_at_ns, thread_cpu_ns);
+                    task.cost.note_turn(if WAS_REPLACED.take() { 0 } else { long_ns });
                     state = self.state.lock();
                     state.schedule.finish(turn, now_ns);
                     if is_woken && !state.is_stopped {

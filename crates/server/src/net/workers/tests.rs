@@ -1,5 +1,6 @@
 //! Tests the workers with real threads and loopback sockets.
 
+use super::run_queue::Weight;
 use super::*;
 use std::sync::Barrier;
 use std::time::Duration;
@@ -99,6 +100,29 @@ async fn slow_work_can_outnumber_the_threads() {
     }
     assert_echoes(&workers, 10).await;
     barrier.wait();
+}
+
+#[tokio::test]
+async fn long_turn_makes_a_task_heavy_unless_its_thread_was_replaced() {
+    fn compute() {
+        let until_ns = cost::thread_cpu_ns() + 10_000_000;
+        while cost::thread_cpu_ns() < until_ns {}
+    }
+    let workers = Workers::start(1).unwrap();
+    for (is_announced, weight) in [(true, Weight::Light), (false, Weight::Heavy)] {
+        let (mut client, task) = connect(&workers, |mut socket| async move {
+            if is_announced {
+                run_blocking(compute)
+            } else {
+                compute()
+            }
+            tokio::task::yield_now().await;
+            socket.write_u8(0).await.unwrap();
+            std::future::pending().await
+        });
+        patiently(client.read_u8()).await.unwrap();
+        assert_eq!(task.0.cost.weight(), weight);
+    }
 }
 
 #[tokio::test]

@@ -102,7 +102,7 @@ impl Wide {
     }
 
     fn note_index(&self, bytes: usize) {
-        self.node.node.state().journal().pressure().index_growth.note_check(bytes, MIB);
+        self.node.node.state().index_growth().note_check(bytes, MIB);
     }
 
     fn used_for(&self, purpose: MemoryUse) -> usize {
@@ -216,7 +216,7 @@ fn many_deferred_messages_stop_large_first_publishes_first_and_consumers_last() 
     for (mib, waits) in [
         (9, [false; 4]),
         (10, [true, false, false, false]),
-        (40, [true, true, true, false]),
+        (40, [true, false, true, false]),
         (80, [true; 4]),
     ] {
         others.resize(mib * MIB);
@@ -256,7 +256,7 @@ fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
     let memory = node.node.memory();
     memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
     let mut client = node.connect();
-    let _others = memory.charge_in("/", MemoryUse::FanOuts, 60 * MIB);
+    let _others = memory.charge_in("/", MemoryUse::FanOuts, 100 * MIB);
     let throttle = node.node.state().letter_throttle();
     throttle.set_alarms(true, BTreeSet::new());
     for (disk_free, waits) in [(1 << 30, true), (0, false)] {
@@ -276,6 +276,30 @@ fn copies_wait_while_the_indexes_outgrow_a_memory_alarm() {
         wide.finish();
         assert_eq!(wide.client.confirms(wide.node.now), [Some(true)]);
     }
+}
+
+#[test]
+fn lost_socket_leaves_paused_copies_to_the_node_which_waits_too() {
+    let mut wide = Wide::begun();
+    assert!(wide.client.session.awaits_room());
+    wide.outgrow_alarm("low on memory");
+    assert!(!wide.client.session.awaits_room());
+    wide.client.session.disconnect(wide.node.now);
+    wide.node.pass(1000);
+    assert_eq!(wide.n_copies(), 2);
+    wide.note_index(0);
+    wide.node.pass(1000);
+    assert_eq!(wide.n_copies(), N_QUEUES);
+}
+
+#[test]
+fn start_does_not_wait_for_consumers() {
+    let wide = Wide::new();
+    wide.outgrow_alarm("low on memory");
+    wide.node.node.resources().continue_replays(wide.node.now);
+    assert!(!wide.node.node.state().are_steps_paused());
+    wide.outgrow_alarm("low on memory");
+    assert!(wide.node.node.state().are_steps_paused());
 }
 
 #[test]
@@ -313,7 +337,7 @@ fn paused_copies_stop_wide_letters_but_no_new_consumer() {
 fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
     let mut wide = Wide::new();
     wide.node.node.memory().set_limits(MemoryLimits::new(64 * KIB, MIB));
-    wide.node.node.state().journal().pressure().index_growth.set_alarm(true);
+    wide.node.node.state().index_growth().set_alarm(true);
     for n_rounds in 0.. {
         wide.node.node.limit_memory(KIB);
         wide.node.sync();
