@@ -176,7 +176,7 @@ impl ConnectionMemory {
         }
     }
 
-    /// Records input that the protocol has not seen yet. [`Self::note_input`] counts what it leaves.
+    /// Records input that the protocol has yet to see. [`Self::note_input`] counts what it leaves.
     #[inline]
     pub(super) fn note_unparsed(&mut self, bytes: usize) {
         self.unparsed = bytes;
