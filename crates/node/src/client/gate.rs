@@ -33,9 +33,9 @@ const FAN_OUT_SHARE: usize = 4;
 /// their connections, so nothing else bounds them.
 const CONSUMER_FAN_OUT_BUDGETS: usize = 2;
 
-/// The input below which a connection that has not published counts as a consumer. It fits the
+/// The input below which a connection stops later than others. It fits a small message, and the
 /// requests with which a client opens a channel and subscribes.
-const FIRST_INPUT_BYTES: usize = 2 * 1024;
+const SMALL_INPUT_BYTES: usize = 2 * 1024;
 
 /// Returns how many bytes a turn may add to queues while the node has room.
 #[inline]
@@ -60,6 +60,14 @@ pub(super) enum NextTurn {
     Copies,
     /// It takes input, of which the protocol has yet to see this many bytes.
     Input { unparsed: usize },
+}
+
+impl NextTurn {
+    fn has_small_input(self, connection: &impl Protocol) -> bool {
+        let Self::Input { unparsed } = self else { return false };
+        let consumed = connection.incomplete_input().buffered + connection.held_input_bytes();
+        unparsed + consumed < SMALL_INPUT_BYTES
+    }
 }
 
 /// A connection's use of its allowance.
@@ -100,8 +108,8 @@ impl PublishGate {
         let memory = state.memory();
         // Any further input may add one.
         if memory.exceeds_share(MemoryUse::FanOuts, FAN_OUT_SHARE)
-            && let NextTurn::Input { unparsed } = next
-            && memory.used_for(MemoryUse::FanOuts) > self.fan_out_limit(connection, unparsed, state)
+            && !matches!(next, NextTurn::Copies)
+            && memory.used_for(MemoryUse::FanOuts) > self.fan_out_limit(connection, next, state)
             && holds_much(handle, state)
         {
             return true;
@@ -113,10 +121,10 @@ impl PublishGate {
             return true;
         }
         // With a wide fan-out, the first publishes of many connections fill the whole budget. So
-        // can an unavailable queue, for a minute. Consumers therefore go on, and a new connection,
-        // which may be one, stops last.
-        let is_publisher = has_published(connection) || connection.incomplete_input().largest > 0;
-        let n_budgets = if is_publisher { 1 } else { 2 };
+        // can an unavailable queue, for a minute. Consumers therefore go on, and small input,
+        // which may make a connection one, stops last.
+        let is_light = next.has_small_input(connection) && !self.is_heavy(connection);
+        let n_budgets = if is_light { 2 } else { 1 };
         memory.used_for(MemoryUse::Unstored) > n_budgets * memory.limits().total
             && !is_consumer(connection)
             && holds_much(handle, state)
@@ -131,14 +139,12 @@ impl PublishGate {
     fn fan_out_limit(
         &self,
         connection: &impl Protocol,
-        unparsed: usize,
+        next: NextTurn,
         state: &NodeState,
     ) -> usize {
         let budget = state.memory().limits().total;
-        let input =
-            unparsed + connection.incomplete_input().buffered + connection.held_input_bytes();
-        let is_new = !has_published(connection);
-        let may_consume = is_consumer(connection) || is_new && input < FIRST_INPUT_BYTES;
+        let is_new = connection.counters().messages.publish == 0;
+        let may_consume = is_consumer(connection) || is_new && next.has_small_input(connection);
         // During a pause an alarm stops nearly all publishes, and only consumers can end it.
         match (may_consume, state.are_steps_paused()) {
             (true, true) => usize::MAX,
@@ -147,10 +153,6 @@ impl PublishGate {
             (false, false) => budget,
         }
     }
-}
-
-fn has_published(connection: &impl Protocol) -> bool {
-    connection.counters().messages.publish > 0
 }
 
 /// Returns whether a connection has received messages, so that its acks may be needed.

@@ -39,15 +39,19 @@ fn publishers_together_stay_within_the_budget_while_their_leader_hangs() {
 }
 
 #[test]
-fn first_publishes_of_many_connections_stop_at_twice_the_budget() {
-    let (mut world, _) = mirrored(1);
-    let node = world.node(1).unwrap().clone();
-    node.memory().set_limits(MemoryLimits::new(100_000, 100_000));
-    let mut publishers = [(); 50].map(|()| Amqp::connect(&node, world.time()).confirming());
-    world.hang(0, 500);
-    for publisher in &mut publishers {
-        publisher.publish_body(("", "main"), &[], None, &[0; 10_000]).send(world.time());
+fn first_publishes_of_many_connections_stop_at_the_budget_and_small_ones_at_twice_that() {
+    for (body_bytes, expected) in [(10_000, 100_000..111_000), (1500, 200_000..202_000)] {
+        let (mut world, _) = mirrored(1);
+        let node = world.node(1).unwrap().clone();
+        node.memory().set_limits(MemoryLimits::new(100_000, 100_000));
+        let mut publishers =
+            Vec::from_iter((0..200).map(|_| Amqp::connect(&node, world.time()).confirming()));
+        world.hang(0, 500);
+        let body = vec![0; body_bytes];
+        for publisher in &mut publishers {
+            publisher.publish_body(("", "main"), &[], None, &body).send(world.time());
+        }
+        let held = node.memory().used_for(MemoryUse::Unstored);
+        assert!(expected.contains(&held), "{held}");
     }
-    let held = node.memory().used_for(MemoryUse::Unstored);
-    assert!((200_000..211_000).contains(&held), "{held}");
 }

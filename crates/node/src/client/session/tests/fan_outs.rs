@@ -251,6 +251,26 @@ fn deferred_messages_let_a_new_client_consume_but_not_send_a_large_message() {
 }
 
 #[test]
+fn unstored_messages_stop_large_input_before_small_input() {
+    let node = Standalone::new();
+    node.queue("q", &[]);
+    let memory = node.node.memory();
+    memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
+    for (mib, expected) in [(39, [true; 2]), (41, [true, false]), (81, [false; 2])] {
+        let is_read = |size| {
+            let mut client = node.connect();
+            publish(&mut client, b'q', 1);
+            client.flush(node.now);
+            node.sync();
+            let _others = memory.charge_in("/", MemoryUse::Unstored, mib * MIB);
+            publish(&mut client, b'q', size);
+            client.send(node.now)
+        };
+        assert_eq!([KIB, 4 * KIB].map(is_read), expected, "{mib} MiB");
+    }
+}
+
+#[test]
 fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
     let node = Standalone::new();
     let memory = node.node.memory();
