@@ -195,8 +195,6 @@ impl Alarms {
         let is_disk = |reason: &Arc<str>| reason.contains(Alarm::Disk.resource());
         let peers = raised.applying().filter(|(_, it)| is_disk(it)).map(|(node, _)| node).collect();
         self.state.letter_throttle().set_alarms(raised.own.as_ref().is_some_and(is_disk), peers);
-        let is_memory = |reason: &Arc<str>| reason.contains(Alarm::Memory.resource());
-        self.state.index_growth().set_alarm(raised.own.as_ref().is_some_and(is_memory));
         let reason = raised.reason();
         if reason == before {
             return;

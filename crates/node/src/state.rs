@@ -96,6 +96,7 @@ pub(crate) use self::ids::{
     IdMap, attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
     producer_channel, producer_id, producer_of,
 };
+pub(crate) use self::index_growth::{IndexReading, Originator};
 pub use self::journal::ChunkLoad;
 pub(crate) use self::journal::{
     BEFORE_ANY_EXPIRY, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Generation,
@@ -158,6 +159,7 @@ pub(crate) struct NodeState {
     huge_turns: HugeTurns,
     upload_slots: Arc<MemoryBudget>,
     shortage: Shortage,
+    index_growth: Arc<IndexGrowth>,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -204,7 +206,8 @@ impl NodeState {
         peers.send_queues().set_memory(&environment.memory);
         let peers = Arc::new(peers);
         let journal = Arc::default();
-        let memory_credit = MemoryCredit::new(&peers, &environment.memory, &journal);
+        let index_growth = Arc::default();
+        let memory_credit = MemoryCredit::new(&peers, &environment.memory, &journal, &index_growth);
         Arc::new(Self {
             name,
             blocking_runner: OnceLock::new(),
@@ -223,6 +226,7 @@ impl NodeState {
             huge_turns: HugeTurns::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
+            index_growth,
             objects,
             journal,
             letters: LetterTracker::default(),
@@ -301,12 +305,12 @@ impl NodeState {
     }
 
     pub(crate) fn index_growth(&self) -> &IndexGrowth {
-        &self.journal().pressure().index_growth
+        &self.index_growth
     }
 
-    /// Returns whether clients' work that goes in steps waits for consumers to free disk or memory.
-    pub(crate) fn are_steps_paused(&self) -> bool {
-        self.index_growth().stops_clients() || self.letter_throttle().is_disk_exhausted()
+    /// Returns whether work that goes in steps waits for consumers to free disk or memory.
+    pub(crate) fn are_steps_paused(&self, originator: Originator) -> bool {
+        self.index_growth.pauses(originator) || self.letter_throttle().is_disk_exhausted()
     }
 
     /// Returns the totals of what clients have created.

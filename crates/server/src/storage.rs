@@ -43,6 +43,7 @@ use tracing::{error, warn};
 
 use self::budget::BufferSizes;
 use crate::clock::Clock;
+use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources;
 use crate::net::handshake_memory;
 use crate::net::listener::memory_wait;
@@ -477,10 +478,12 @@ pub(crate) async fn paging(
         }
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let watermark = budget::watermark_or_default(&config.borrow(), memory_total);
+        let alarm_level = Thresholds::of(&config.borrow(), memory_total).memory;
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
         let resident = resources::resident_bytes().unwrap_or(0);
         node.resources().limit_histories(watermark, resident, clock.now());
+        node.resources().limit_indexes(resident > alarm_level);
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());

@@ -5,7 +5,7 @@ use leveret_cluster::limits::Limits;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::MemoryUse;
 
-use crate::state::{ConnectionHandle, NodeState};
+use crate::state::{ConnectionHandle, NodeState, Originator};
 
 /// The bytes that a connection may publish without room, so that light publishers pass heavy ones.
 const ALLOWANCE_BYTES: usize = 16 * 1024;
@@ -146,7 +146,7 @@ impl PublishGate {
         let is_new = connection.counters().messages.publish == 0;
         let may_consume = is_consumer(connection) || is_new && next.has_small_input(connection);
         // During a pause an alarm stops nearly all publishes, and only consumers can end it.
-        match (may_consume, state.are_steps_paused()) {
+        match (may_consume, state.are_steps_paused(Originator::Client)) {
             (true, true) => usize::MAX,
             (true, false) | (false, true) => CONSUMER_FAN_OUT_BUDGETS * budget,
             (false, false) if is_new || self.is_heavy(connection) => budget / FAN_OUT_SHARE,

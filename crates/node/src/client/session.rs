@@ -26,7 +26,9 @@ use super::pause::Pause;
 use super::ready::{ReadyConsumers, Recipient};
 use super::silence::SilenceTimer;
 use super::{ClientServices, errands, handshake};
-use crate::state::{AwaitedTurn, ConnectionHandle, LocalMail, Mail, Retry, Taking, Turn};
+use crate::state::{
+    AwaitedTurn, ConnectionHandle, LocalMail, Mail, Originator, Retry, Taking, Turn,
+};
 
 /// How often a close that waits for publishes checks them, in milliseconds.
 const CLOSE_POLL_MS: u64 = 20;
@@ -369,7 +371,8 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     pub fn awaits_room(&self) -> bool {
         // The node takes paused copies over, and the client's deliveries may be what must be freed.
-        let is_copying = self.batches.is_copying() && !self.services.state.are_steps_paused();
+        let is_copying =
+            self.batches.is_copying() && !self.services.state.are_steps_paused(Originator::Client);
         is_copying
             || !self.local.awaiting_turn.is_empty()
             || self.services.origin.publishes().holds_back(&self.handle)
@@ -408,7 +411,7 @@ impl<P: Protocol> ClientSession<P> {
             // It keeps no place in line that it could not use.
             return self.memory.release_commit();
         }
-        if self.is_gate_closed() || self.services.state.are_steps_paused() {
+        if self.is_gate_closed() || self.services.state.are_steps_paused(Originator::Client) {
             self.pause.begin_at_gate(self.handle.id, now);
         } else if self.batches.is_copying() {
             self.note_continued(now);

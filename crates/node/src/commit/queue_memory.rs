@@ -139,7 +139,6 @@ impl QueueMemory {
             || self.state.shortage().expects_relief();
         let budget = self.state.memory();
         let limits = budget.limits();
-        self.state.index_growth().note_check(usage.index_bytes, limits.total);
         let short_from = limit.midpoint(limits.total);
         self.state.shortage().note_check(used > short_from);
         journal.loads().set_allowance(self.read_allowance(used).max(freed / 2));

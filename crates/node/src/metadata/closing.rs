@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{
-    Armed, DeletedSource, DeliveredByKind, LetterRoom, NodeState, QueueCell, Timer, Turn,
-    add_delivered,
+    Armed, DeletedSource, DeliveredByKind, LetterRoom, NodeState, Originator, QueueCell, Timer,
+    Turn, add_delivered,
 };
 
 /// The pause between two steps, in milliseconds.
@@ -126,8 +126,9 @@ impl QueueCloser {
 
     fn step(&self, sending: &mut Sending, turn: &mut Turn<'_>) {
         let Sending { cell, meta, letters, last_step } = sending;
-        if self.state.index_growth().stops_all() {
-            // Consumers end that wait, so it is no stall.
+        if self.state.index_growth().pauses(Originator::Broker) {
+            // Consumers end that wait, so it is no stall. Even a letter for one queue can be behind
+            // a paused copy.
             *last_step = turn.now;
         }
         let n_unanswered = self.state.letters().n_unanswered(cell.id);

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use crate::proxy::OriginProxy;
 use crate::routing::Router;
-use crate::state::{HistoryReading, NodeState, Turn};
+use crate::state::{HistoryReading, IndexReading, NodeState, Turn};
 
 /// The divisor of a limit below which the estimate for the objects cannot be why it is reached.
 const CAUSE_SHARE: u64 = 32;
@@ -77,6 +77,17 @@ impl<'a> Resources<'a> {
         }
     }
 
+    /// Pauses fan-outs and large commits that go on filling the memory above the watermark. Call it
+    /// after each memory check, once clients can connect, because only they end a pause.
+    #[doc(hidden)]
+    pub fn limit_indexes(self, is_above_watermark: bool) {
+        self.state.index_growth().note_check(&IndexReading {
+            index_bytes: self.state.queues().usage().total().index_bytes,
+            budget_bytes: self.state.memory().limits().total,
+            is_above_watermark,
+        });
+    }
+
     /// Returns whether a bind waits for the replay of a recent history.
     #[must_use]
     pub fn is_replaying(self) -> bool {
@@ -91,8 +102,6 @@ impl<'a> Resources<'a> {
 
     /// Runs a step of those replays, for a caller that does not run the node's timers yet.
     pub fn continue_replays(self, now: Timestamp) {
-        // No consumer can connect yet, so a pause would never end.
-        self.state.index_growth().set_alarm(false);
         self.router.copier().continue_fan_outs(&mut Turn::new(now));
         self.router.continue_replays(&mut Turn::new(now));
     }

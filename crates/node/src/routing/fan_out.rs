@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 use super::{InternalMessage, RETRY_MS, Targets};
 use crate::proxy::OriginProxy;
 use crate::state::{
-    AT_ONCE, ClosedPublisher, ConnectionHandle, FanOut, LetterRoom, NodeState, QueueCell,
-    Recipient, Service, Timer, Turn,
+    AT_ONCE, ClosedPublisher, ConnectionHandle, FanOut, LetterRoom, NodeState, Originator,
+    QueueCell, Recipient, Service, Timer, Turn,
 };
 
 /// The time between two looks at the queues whose copies are set aside, in milliseconds.
@@ -154,8 +154,7 @@ impl Copier {
     fn may_copy_more(&self, bytes: usize) -> bool {
         bytes < self.state.journal().step_bytes()
             && LetterRoom(&self.state).has_room_for_copies()
-            && !self.state.letter_throttle().is_disk_exhausted()
-            && !self.state.index_growth().stops_all()
+            && !self.state.are_steps_paused(Originator::Broker)
     }
 }
 

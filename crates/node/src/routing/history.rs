@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
 use super::{BROKER, InternalMessage, RETRY_MS, Router};
-use crate::state::{AT_ONCE, LetterRoom, Replay, SteppedReplay, Timer, Turn};
+use crate::state::{AT_ONCE, LetterRoom, Originator, Replay, SteppedReplay, Timer, Turn};
 
 impl Router {
     /// Refuses a new binding whose replay a disk alarm does not allow, or for whose list the memory
@@ -173,7 +173,7 @@ impl Router {
     /// A replay waits for other nodes only if its own queues have publishes to confirm.
     fn has_room_for(&self, stepped: &SteppedReplay) -> bool {
         let room = LetterRoom(&self.state);
-        if room.are_queues_full() || self.state.are_steps_paused() {
+        if room.are_queues_full() || self.state.are_steps_paused(Originator::Client) {
             return false;
         }
         let backlog_max = if room.has_too_much_unstored() { 1 } else { self.backlog_bytes_max() };

@@ -6,7 +6,7 @@
 use leveret_engine::{Queue, QueueId, QueueMeta, Topology};
 use leveret_frontend::memory::MemoryUse;
 
-use super::{NodeState, Service};
+use super::{NodeState, Originator, Service};
 
 /// The most queues per letter for which the limits of its source suffice.
 const NARROW_MAX: usize = 2;
@@ -123,7 +123,7 @@ impl LetterRoom<'_> {
     pub(crate) fn is_full(self) -> bool {
         self.0.fan_outs().is_busy()
             || !self.has_room_for_copies()
-            || self.0.index_growth().stops_all()
+            || self.0.index_growth().pauses(Originator::Broker)
     }
 
     pub(crate) fn has_room_for_copies(self) -> bool {

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 
 use self::account::Receivers;
 use self::line::CreditLine;
+use super::index_growth::{IndexGrowth, Originator};
 use super::journal::Journal;
 use super::peers::Peers;
 
@@ -48,6 +49,7 @@ pub(crate) struct MemoryCredit {
     peers: Arc<Peers>,
     memory: Arc<MemoryBudget>,
     journal: Arc<Journal>,
+    index_growth: Arc<IndexGrowth>,
     /// No other lock is taken under this one.
     line: Mutex<CreditLine>,
     /// Whether a producer is in that line. Written under its lock.
@@ -61,11 +63,13 @@ impl MemoryCredit {
         peers: &Arc<Peers>,
         memory: &Arc<MemoryBudget>,
         journal: &Arc<Journal>,
+        index_growth: &Arc<IndexGrowth>,
     ) -> Self {
         Self {
             peers: Arc::clone(peers),
             memory: Arc::clone(memory),
             journal: Arc::clone(journal),
+            index_growth: Arc::clone(index_growth),
             line: Mutex::default(),
             has_waiters: AtomicBool::new(false),
             requests: Mutex::default(),
@@ -189,7 +193,7 @@ impl MemoryCredit {
     /// be waiting to pass that message on, and any credit admits it.
     pub(crate) fn grant(&self) {
         // An alarm does not stop the fan-outs of other nodes, so they wait here.
-        let stops_others = self.journal.pressure().index_growth.stops_all();
+        let stops_others = self.index_growth.pauses(Originator::Broker);
         let n_max = if self.memory.has_huge() { 1 } else { usize::MAX };
         let mut requests = self.requests.lock();
         let is_due = |node: &mut NodeId| !stops_others || *node == self.peers.me();

@@ -425,6 +425,11 @@ impl UsageLedger {
         self.changed.lock().replace(HashSet::default())
     }
 
+    /// Returns the total as of the last measurement.
+    pub(crate) fn total(&self) -> Usage {
+        self.measured.lock().total
+    }
+
     /// Replaces the figures of these queues, and returns the total. A deleted queue has the
     /// default.
     pub(crate) fn update(&self, measurements: Vec<(QueueId, Usage)>) -> Usage {

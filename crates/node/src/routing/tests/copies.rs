@@ -321,15 +321,14 @@ fn letters_of_a_deleted_queue_stay_while_the_indexes_outgrow_an_alarm() {
     broker.apply(exchange("x", "fanout", &[]));
     let targets = fan_out(&broker, "x", N_WIDE);
     reject_large(&broker, 3, -1);
-    broker.node.set_alarm(Some("low on memory".into()));
     for index_bytes in [0, usize::MAX] {
-        broker.node.state().index_growth().note_check(index_bytes, 1);
+        broker.node.state().index_growth().note_above_watermark(index_bytes, 1);
     }
     broker.apply(Command::DeleteQueue { vhost: "/".into(), name: "source".into(), id: None });
     set_room(&broker, i64::MAX);
     broker.pass(61_000);
     assert_eq!((n_copies(&broker, &targets), broker.node.resources().n_volatile_letters()), (0, 3));
-    broker.node.set_alarm(None);
+    broker.node.resources().limit_indexes(false);
     limit_room(&broker);
     assert_steps(broker, &targets, 3);
 }

@@ -5,8 +5,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use crate::state::index_growth::IndexGrowth;
-
 /// The bytes beyond the room at which every connection waits, however little it has published. It
 /// exceeds the copies of two turns.
 const OVERSHOOT_BYTES_MAX: i64 = 20 << 20;
@@ -24,16 +22,11 @@ pub(crate) struct PressureReading {
 pub(crate) struct Pressure {
     is_behind: AtomicBool,
     room: AtomicI64,
-    pub(crate) index_growth: IndexGrowth,
 }
 
 impl Default for Pressure {
     fn default() -> Self {
-        Self {
-            is_behind: AtomicBool::new(false),
-            room: AtomicI64::new(i64::MAX),
-            index_growth: IndexGrowth::default(),
-        }
+        Self { is_behind: AtomicBool::new(false), room: AtomicI64::new(i64::MAX) }
     }
 }
 

@@ -124,11 +124,10 @@ fn member_grants_only_to_itself_while_its_indexes_outgrow_an_alarm() {
     let broker = crate::testing::amqp::Standalone::new();
     let credit = broker.node.state().memory_credit();
     let growth = broker.node.state().index_growth();
-    growth.set_alarm(true);
-    growth.note_check(0, SHARE);
+    growth.note_above_watermark(0, SHARE);
     let other = NodeId(99);
     for (index_bytes, waiting) in [(SHARE, vec![other]), (0, vec![])] {
-        growth.note_check(index_bytes, SHARE);
+        growth.note_above_watermark(index_bytes, SHARE);
         credit.note_request(other);
         credit.note_request(credit.peers.me());
         assert_eq!(*credit.requests.lock(), waiting);

@@ -11,7 +11,7 @@ use leveret_frontend::contract::Broker as _;
 use leveret_frontend::memory::{MemoryLimits, MemoryUse};
 
 use super::{KIB, MIB, ack, consume, n_ready, pass, publish};
-use crate::state::LetterRoom;
+use crate::state::{LetterRoom, Originator};
 use crate::testing::amqp::{Amqp, Standalone, bind};
 
 const N_QUEUES: usize = 6;
@@ -95,14 +95,14 @@ impl Wide {
     }
 
     /// Raises an alarm, during which the indexes of the queues grow by far too much.
-    fn outgrow_alarm(&self, reason: &str) {
-        self.node.node.set_alarm(Some(reason.into()));
+    fn outgrow_alarm(&self) {
+        self.node.node.set_alarm(Some("low on memory".into()));
         self.note_index(0);
         self.note_index(MIB);
     }
 
     fn note_index(&self, bytes: usize) {
-        self.node.node.state().index_growth().note_check(bytes, MIB);
+        self.node.node.state().index_growth().note_above_watermark(bytes, MIB);
     }
 
     fn used_for(&self, purpose: MemoryUse) -> usize {
@@ -287,10 +287,13 @@ fn deferred_messages_stop_no_new_client_while_the_disk_is_full() {
 
 #[test]
 fn copies_wait_while_the_indexes_outgrow_a_memory_alarm() {
-    for (reason, n_copies) in [("low on memory", 0), ("low on disk", 2)] {
+    for (is_above_watermark, n_copies) in [(true, 0), (false, 2)] {
         let mut wide = Wide::begun();
-        wide.outgrow_alarm(reason);
-        assert_eq!(wide.step(), n_copies, "{reason}");
+        wide.outgrow_alarm();
+        if !is_above_watermark {
+            wide.node.node.resources().limit_indexes(false);
+        }
+        assert_eq!(wide.step(), n_copies);
         wide.note_index(0);
         wide.node.now = wide.node.now.plus(100);
         wide.finish();
@@ -302,7 +305,7 @@ fn copies_wait_while_the_indexes_outgrow_a_memory_alarm() {
 fn lost_socket_leaves_paused_copies_to_the_node_which_waits_too() {
     let mut wide = Wide::begun();
     assert!(wide.client.session.awaits_room());
-    wide.outgrow_alarm("low on memory");
+    wide.outgrow_alarm();
     assert!(!wide.client.session.awaits_room());
     wide.client.session.disconnect(wide.node.now);
     wide.node.pass(1000);
@@ -314,12 +317,11 @@ fn lost_socket_leaves_paused_copies_to_the_node_which_waits_too() {
 
 #[test]
 fn start_does_not_wait_for_consumers() {
-    let wide = Wide::new();
-    wide.outgrow_alarm("low on memory");
-    wide.node.node.resources().continue_replays(wide.node.now);
-    assert!(!wide.node.node.state().are_steps_paused());
-    wide.outgrow_alarm("low on memory");
-    assert!(wide.node.node.state().are_steps_paused());
+    assert!(!is_paused_by_paging(|wide| wide
+        .node
+        .node
+        .resources()
+        .continue_replays(wide.node.now)));
 }
 
 #[test]
@@ -333,7 +335,7 @@ fn commit_waits_between_its_messages_while_the_indexes_outgrow_an_alarm() {
     wide.client.call(Amqp::TX_COMMIT);
     wide.client.send(wide.node.now);
     assert!(wide.client.session.awaits_turn());
-    wide.outgrow_alarm("low on memory");
+    wide.outgrow_alarm();
     assert_eq!(wide.step(), 0);
     wide.note_index(0);
     wide.node.now = wide.node.now.plus(100);
@@ -347,29 +349,35 @@ fn paused_copies_stop_wide_letters_but_no_new_consumer() {
     let memory = wide.node.node.memory();
     memory.set_limits(MemoryLimits::new(40 * MIB, MIB));
     let _others = memory.charge_in("/", MemoryUse::FanOuts, 100 * MIB);
-    wide.outgrow_alarm("low on memory");
+    wide.outgrow_alarm();
     assert!(!wide.node.connect().session.waits_at_gate(wide.node.now));
     let room = LetterRoom(wide.node.node.state());
     assert_eq!(["amq.fanout", ""].map(|exchange| room.admits("/", exchange, 1)), [false, true]);
 }
 
-#[test]
-fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
+/// Pages out 100 rounds of copies, and returns whether that has caused a pause.
+fn is_paused_by_paging(after_check: impl Fn(&Wide)) -> bool {
     let mut wide = Wide::new();
     wide.node.node.memory().set_limits(MemoryLimits::new(64 * KIB, MIB));
-    wide.node.node.state().index_growth().set_alarm(true);
-    for n_rounds in 0.. {
+    for _ in 0..100 {
         wide.node.node.limit_memory(KIB);
+        after_check(&wide);
         wide.node.sync();
         wide.node.pass(100);
-        if wide.node.node.state().are_steps_paused() {
+        if wide.node.node.state().are_steps_paused(Originator::Client) {
             break;
         }
-        assert!(n_rounds < 100, "the indexes do not count");
         wide.client.publish_body(("amq.fanout", ""), &[], None, &[0; 5 * KIB]);
         wide.client.send(wide.node.now);
     }
     assert!(wide.n_copies() > N_QUEUES);
+    wide.node.node.state().are_steps_paused(Originator::Client)
+}
+
+#[test]
+fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
+    assert!(is_paused_by_paging(|wide| wide.node.node.resources().limit_indexes(true)));
+    assert!(!is_paused_by_paging(|wide| wide.node.node.resources().limit_indexes(false)));
 }
 
 #[test]
