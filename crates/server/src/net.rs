@@ -17,6 +17,7 @@ mod send_timer;
 pub(crate) mod shared_http;
 pub(crate) mod spool;
 pub mod tls;
+mod transport;
 pub(crate) mod websocket;
 pub(crate) mod workers;
 mod write_timeout;

@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::startup::Server;
 use leveret_frontend::limits::ROUTED_PER_TURN_MAX;
 use leveret_frontend::memory::MemoryUse;
+use std::io::Read as _;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, DuplexStream, duplex};
 use tokio::task::JoinHandle;

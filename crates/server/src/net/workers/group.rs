@@ -227,8 +227,8 @@ impl Group {
                 Step::Run(task, turn) => {
                     self.unlock(state);
                     let is_woken = task.run();
-                    let began_at_ns = std::mem::replace(&mut now_ns, self.now_ns());
-                    let long_ns = long_turns.measure(now_ns - began_at_ns, thread_cpu_ns);
+                    now_ns = self.now_ns();
+                    let long_ns = long_turns.measure(turn.elapsed_ns(now_ns), thread_cpu_ns);
                     task.cost.note_turn(if WAS_REPLACED.take() { 0 } else { long_ns });
                     state = self.state.lock();
                     state.schedule.finish(turn, now_ns);

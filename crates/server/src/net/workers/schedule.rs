@@ -99,6 +99,12 @@ pub(super) struct Running {
     n_stalls: u64,
 }
 
+impl Running {
+    pub(super) fn elapsed_ns(&self, now_ns: u64) -> u64 {
+        now_ns - self.began_at_ns
+    }
+}
+
 /// A thread to wake.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Help<W> {
@@ -208,7 +214,7 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     /// Records the end of a turn.
     pub(super) fn finish(&mut self, turn: Running, now_ns: u64) {
         if turn.weight == Weight::Heavy {
-            self.queue.note_heavy_turn(now_ns - turn.began_at_ns, now_ns);
+            self.queue.note_heavy_turn(turn.elapsed_ns(now_ns), now_ns);
         }
         self.n_running -= 1;
         self.n_stalled -= usize::from(turn.n_stalls != self.watchdog.n_stalls);
