@@ -52,11 +52,7 @@ pub fn publish_copies<B: Broker>(
     let sections = SectionsBuf::from(broker.sections());
     for planned in copies {
         let copy = planned.make(record, sections.view());
-        if sections.view().is_admitted() {
-            broker.set_sections(copy.sections.view().admitted().view());
-        } else {
-            broker.set_sections(copy.sections.view());
-        }
+        broker.set_sections(copy.sections.view());
         broker.publish(planned.queue, &copy.record(record), confirm);
     }
     broker.set_sections(sections.view());

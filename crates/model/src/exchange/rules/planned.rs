@@ -107,13 +107,13 @@ impl PlannedCopy {
         }
     }
 
-    /// Makes the copy.
+    /// Makes the copy. It is admitted if its original is.
     ///
     /// # Panics
     /// The action fails, because this is not the message that was routed.
     #[must_use]
     pub fn make(&self, original: &NewRecord<'_>, sections: Sections<'_>) -> RuleCopy {
-        match &self.difference {
+        let mut copy = match &self.difference {
             Difference::Changed { change, reader, reason } => {
                 let copy = change.repeat(*reader, original, sections);
                 match reason {
@@ -122,21 +122,24 @@ impl PlannedCopy {
                 }
             }
             Difference::Dead(why) => RuleCopy::dead(original.properties, sections, why),
+        };
+        if sections.is_admitted() {
+            copy.sections = copy.sections.view().admitted();
         }
+        copy
     }
 
     /// Returns a block with the copy of a stored message.
     #[must_use]
     pub fn block(&self, original: &Record<'_>) -> Block {
         let record = original.to_new();
-        let copy = self.make(&record, original.sections());
-        let sections = if original.sections().is_admitted() {
-            copy.sections.view().admitted()
-        } else {
-            Hops::of(original.sections()).before(copy.sections.view())
-        };
+        let mut copy = self.make(&record, original.sections());
+        // Only a client's message is admitted, and that has made no hop.
+        if !original.sections().is_admitted() {
+            copy.sections = Hops::of(original.sections()).before(copy.sections.view());
+        }
         let mut block = Block::new();
-        block.push_with(&copy.record(&record), sections.view());
+        block.push_with(&copy.record(&record), copy.sections.view());
         if original.cc_spent() {
             block.mark_cc_spent(0);
         }
