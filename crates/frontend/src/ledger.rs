@@ -38,7 +38,8 @@ const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 /// cached routes and counters.
 const TRANSACTION_SHARE: u64 = 5;
 
-/// The divisor of the latter that gives the part which they keep while messages need the memory.
+/// The divisor of the bound on cached routes and counters that gives the part which they keep while
+/// messages need the memory.
 const OPTIONAL_KEPT_SHARE: usize = 3;
 
 /// The totals of one node.
@@ -236,8 +237,6 @@ pub(crate) struct Entry {
     /// As they were when the object was created.
     pub(crate) bounds: Bounds,
     pub(crate) bytes: usize,
-    /// The use of the memory budget, which lowers the node's bound for [`Kind::Optional`].
-    pub(crate) budget_bytes: usize,
 }
 
 impl Entry {
@@ -245,7 +244,9 @@ impl Entry {
         self.bounds = self.ledger.bounds(self.kind, topology);
     }
 
-    pub(crate) fn add(&mut self, added: usize) -> Result<(), ObjectRefusal> {
+    /// Counts further bytes. The node's bound is lower by `yielded`, the memory that this kind
+    /// leaves to messages.
+    pub(crate) fn add(&mut self, added: usize, yielded: usize) -> Result<(), ObjectRefusal> {
         let mut totals = self.ledger.totals();
         let Bounds { connection, vhost, node } = self.bounds;
         // Queues can exceed their share through replication, or after a bound was lowered.
@@ -253,12 +254,11 @@ impl Entry {
             Kind::Object => totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
             Kind::Transaction | Kind::Optional => 0,
         };
-        let others_of_node = match self.kind {
+        let stored_of_node = match self.kind {
             Kind::Object => totals.stored.of_node().min(node / STORED_SHARE),
-            Kind::Transaction => 0,
-            // Both together would raise the memory alarm, which stops every publisher.
-            Kind::Optional => self.budget_bytes.min(node - node / OPTIONAL_KEPT_SHARE),
+            Kind::Transaction | Kind::Optional => 0,
         };
+        let others_of_node = stored_of_node + yielded.min(node - node / OPTIONAL_KEPT_SHARE);
         let pool = totals.pool(self.kind);
         let own = pool.by_connection.get(&self.connection).unwrap_or(&0) + added;
         let of_vhost = pool.by_vhost.get(&self.vhost).unwrap_or(&0) + added;

@@ -82,7 +82,6 @@ impl ObjectCharge {
                 kind,
                 bounds: ledger.bounds(kind, &broker.topology()),
                 bytes: 0,
-                budget_bytes: 0,
             })
         }))
     }
@@ -113,8 +112,17 @@ impl ObjectCharge {
     /// # Errors
     /// A bound would be exceeded. The charge is unchanged.
     pub fn grow_to(&mut self, bytes: usize) -> Result<(), ObjectRefusal> {
+        self.grow_beside(bytes, 0)
+    }
+
+    /// Like [`Self::grow_to`], while messages take `yielded` bytes of the node's bound.
+    pub(crate) fn grow_beside(
+        &mut self,
+        bytes: usize,
+        yielded: usize,
+    ) -> Result<(), ObjectRefusal> {
         match &mut self.0 {
-            Some(entry) if bytes > entry.bytes => entry.add(bytes - entry.bytes),
+            Some(entry) if bytes > entry.bytes => entry.add(bytes - entry.bytes, yielded),
             _ => Ok(()),
         }
     }

@@ -14,6 +14,8 @@ const ROOM_STEP_BYTES: usize = 1024;
 pub(crate) struct Room {
     charge: ObjectCharge,
     bytes: usize,
+    /// The use of the memory budget. In addition to a full room it would raise the memory alarm.
+    budget_bytes: usize,
     /// The ledger is not asked while this is set.
     is_refused: bool,
 }
@@ -28,9 +30,7 @@ impl Room {
             Some(entry) if self.is_refused => entry.read_bounds(&broker.topology()),
             Some(_) => {}
         }
-        if let Some(entry) = &mut self.charge.0 {
-            entry.budget_bytes = broker.environment().memory.used();
-        }
+        self.budget_bytes = broker.environment().memory.used();
         self.end_refusal();
     }
 
@@ -49,7 +49,8 @@ impl Room {
     /// Counts further bytes, and returns whether they fit.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let needed = charged(self.bytes + bytes);
-        if needed > self.charge.bytes() && (self.is_refused || self.charge.grow_to(needed).is_err())
+        if needed > self.charge.bytes()
+            && (self.is_refused || self.charge.grow_beside(needed, self.budget_bytes).is_err())
         {
             self.is_refused = true;
             return false;

@@ -20,7 +20,6 @@ fn charge(vhost: &str, id: u64, bytes: usize, bounds: Bounds, node: &FakeNode) -
         kind: Kind::Object,
         bounds,
         bytes: 0,
-        budget_bytes: 0,
     };
     let mut charge = ObjectCharge(Some(Box::new(entry)));
     charge.grow_to(bytes).map_err(|refusal| refusal.bound)?;
