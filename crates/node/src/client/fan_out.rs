@@ -13,7 +13,7 @@ use leveret_engine::queue::Attempt;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, QueueId};
 use leveret_frontend::FanOut;
-use leveret_frontend::memory::{Charge, untracked_bytes};
+use leveret_frontend::memory::Charge;
 
 use crate::state::{self, QueueCell, Recipient};
 
@@ -42,11 +42,11 @@ impl DeferredFanOut {
     ) -> Self {
         let mut block = Block::new();
         block.push_with(fan_out.record, sections);
-        // That is what the list takes if the connection ends.
+        // That is what it takes if the connection ends.
         let n_recipients = fan_out.queues.len() + fan_out.copies.len();
-        let list_bytes = n_recipients * size_of::<Recipient>() + size_of_val(fan_out.copies);
+        let bytes = state::FanOut::bytes_with(&block, n_recipients) + size_of_val(fan_out.copies);
         Self {
-            _charge: charge(untracked_bytes(&block) + list_bytes),
+            _charge: charge(bytes),
             block,
             queues: fan_out.queues.to_vec(),
             copies: fan_out.copies.to_vec(),

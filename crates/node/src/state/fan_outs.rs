@@ -54,7 +54,12 @@ pub(crate) struct FanOut {
 impl FanOut {
     /// Returns its memory, besides a body that has a charge of its own.
     pub(crate) fn bytes(&self) -> usize {
-        untracked_bytes(&self.block) + self.recipients.capacity() * size_of::<Recipient>()
+        Self::bytes_with(&self.block, self.recipients.capacity())
+    }
+
+    /// Returns the same for one with this message and room for `n_recipients`.
+    pub(crate) fn bytes_with(block: &Block, n_recipients: usize) -> usize {
+        untracked_bytes(block) + n_recipients * size_of::<Recipient>()
     }
 }
 
