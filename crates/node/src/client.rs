@@ -5,6 +5,7 @@
 
 mod batch;
 mod broker;
+mod broker_close;
 mod catch_up;
 mod commands;
 mod confirm_sampler;
@@ -14,13 +15,11 @@ mod fan_out;
 mod flush;
 mod gate;
 mod handshake;
-mod held_close;
 mod leased;
 mod memory;
 mod pause;
 mod ready;
 mod session;
-mod silence;
 mod waiting_declares;
 
 use std::sync::Arc;

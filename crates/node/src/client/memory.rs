@@ -176,12 +176,6 @@ impl ConnectionMemory {
         }
     }
 
-    /// Records input that the protocol has yet to see. [`Self::note_input`] counts what it leaves.
-    #[inline]
-    pub(super) fn note_unparsed(&mut self, bytes: usize) {
-        self.unparsed = bytes;
-    }
-
     /// Returns the bytes of input that are with the protocol's caller.
     #[inline]
     pub(super) fn unparsed(&self) -> usize {

@@ -15,16 +15,15 @@ use leveret_frontend::{Answer, ConnectionEnd, ConnectionInfo, ConnectionState, O
 
 use super::batch::Batches;
 use super::broker::NodeBroker;
+use super::broker_close::{BrokerClose, is_close};
 use super::catch_up::{CatchUp, Idle};
 use super::delivery_settings::DeliverySettings;
 use super::flush::count_put;
 use super::gate::{NextTurn, PublishGate};
-use super::held_close::HeldClose;
 use super::leased::{LeasedDeliveries, OutputState};
 use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader};
 use super::pause::Pause;
 use super::ready::{ReadyConsumers, Recipient};
-use super::silence::SilenceTimer;
 use super::{ClientServices, errands, handshake};
 use crate::state::{
     AwaitedTurn, ConnectionHandle, LocalMail, Mail, Originator, Retry, Taking, Turn,
@@ -47,7 +46,7 @@ pub struct ClientSession<P> {
     /// The time of the session's last activity.
     now: Timestamp,
     pause: Pause,
-    held_close: HeldClose,
+    close: BrokerClose,
     catch_up: CatchUp,
     gate: PublishGate,
     /// Whether the socket is lost, so that the remaining input must not wait.
@@ -58,7 +57,6 @@ pub struct ClientSession<P> {
     refresh_due: Option<Timestamp>,
     /// Whether the client has ever opened its vhost.
     was_open: bool,
-    silence: SilenceTimer,
 }
 
 impl<P: Protocol> ClientSession<P> {
@@ -79,7 +77,7 @@ impl<P: Protocol> ClientSession<P> {
             delivery_settings: DeliverySettings::default(),
             now: Timestamp(0),
             pause: Pause::default(),
-            held_close: HeldClose::default(),
+            close: BrokerClose::default(),
             catch_up: CatchUp::default(),
             gate: PublishGate::default(),
             is_finishing: false,
@@ -87,7 +85,6 @@ impl<P: Protocol> ClientSession<P> {
             memory: ConnectionMemory::default(),
             refresh_due: None,
             was_open: false,
-            silence: SilenceTimer::default(),
         }
     }
 
@@ -95,9 +92,8 @@ impl<P: Protocol> ClientSession<P> {
     /// again once more has arrived.
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
         self.leased.begin(&self.services.state, &self.out);
-        self.silence.extend(now);
-        self.memory.note_unparsed(input.len());
-        if self.awaits_turn() || self.waits_at_gate(now) {
+        self.close.note_activity(now);
+        if self.awaits_turn() || self.pauses_at_gate(input.len(), now) {
             self.note_input(input.len());
             return 0;
         }
@@ -301,7 +297,7 @@ impl<P: Protocol> ClientSession<P> {
         if !self.mail.events.is_empty() {
             let mut events = std::mem::take(&mut self.mail.events);
             // The events before a close may begin a commit.
-            let close_at = events.iter().position(|event| matches!(event, Event::Close { .. }));
+            let close_at = events.iter().position(is_close);
             let from_close = close_at.map(|at| events.split_off(at));
             self.handle_events(events, now);
             if let Some(events) = from_close {
@@ -311,9 +307,8 @@ impl<P: Protocol> ClientSession<P> {
         if let Some(channel) = self.local.waiting_close {
             self.continue_close(channel, now);
         }
-        if self.held_close.deadline().is_some() && !self.delays_close(now) {
-            let closes = self.held_close.take();
-            self.handle_close(closes, now);
+        if self.close.is_held() {
+            self.handle_close(Vec::new(), now);
         }
         if !self.mail.errands.is_empty() {
             errands::run(std::mem::take(&mut self.mail.errands), self, now);
@@ -321,43 +316,29 @@ impl<P: Protocol> ClientSession<P> {
         if !self.mail.lock_calls.is_empty() {
             errands::serve_lock_calls(std::mem::take(&mut self.mail.lock_calls), self, now);
         }
-        if self.silence.end().is_some() && !(self.out.is_empty() && self.connection.wants_read()) {
-            self.silence.extend(now);
+        if self.close.awaits_answer() && !(self.out.is_empty() && self.connection.wants_read()) {
+            self.close.note_activity(now);
         }
         let resumes = self.can_resume_input()
             && !(self.connection.has_buffered_input() && self.waits_at_gate(now));
         if resumes || self.next_deadline().is_some_and(|at| at <= now) {
-            let is_paused =
-                self.is_held_back(now) || self.memory.is_waiting() || self.is_gate_closed();
+            let is_paused = self.is_held_back(now)
+                || self.memory.is_waiting()
+                || self.is_gate_closed(self.memory.unparsed());
             self.connection.set_input_paused(is_paused);
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
     }
 
-    /// Handles a close and the events that follow it.
+    /// Handles a close and the events that follow it, or without any, the closes that are held.
     #[cold]
-    fn handle_close(&mut self, mut events: Vec<Event>, now: Timestamp) {
-        if self.delays_close(now) {
-            let closes = events.extract_if(.., |event| matches!(event, Event::Close { .. }));
-            closes.for_each(|close| self.held_close.hold(close));
-            return self.handle_events(events, now);
+    fn handle_close(&mut self, events: Vec<Event>, now: Timestamp) {
+        let is_copying = self.batches.is_copying();
+        let state = &self.services.state;
+        let due = self.close.screen(events, &mut self.connection, is_copying, state, now);
+        if !due.is_empty() {
+            self.handle_events(due, now);
         }
-        let connections = self.services.state.connections();
-        if self.batches.is_copying() {
-            // The client's answer would not be read. A shutdown must wait until the node has taken
-            // over the copies, because its steps can pass the queue that has stalled them.
-            self.silence.start(now);
-            connections.note_continued();
-        } else if connections.is_shutting_down() {
-            self.silence.start_if_idle(&mut self.connection, now);
-        }
-        self.handle_events(events, now);
-    }
-
-    fn delays_close(&self, now: Timestamp) -> bool {
-        self.held_close.must_wait(now)
-            && (self.connection.has_buffered_input() || self.batches.is_copying())
-            && self.services.state.is_current(now)
     }
 
     /// Returns whether a commit, a batch or a fan-out continues once the node has room.
@@ -371,11 +352,13 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     pub fn awaits_room(&self) -> bool {
         // The node takes paused copies over, and the client's deliveries may be what must be freed.
-        let is_copying =
-            self.batches.is_copying() && !self.services.state.are_steps_paused(Originator::Client);
-        is_copying
-            || !self.local.awaiting_turn.is_empty()
+        let passes_to_node = self.local.awaiting_turn.is_empty() && self.are_steps_paused();
+        self.awaits_turn() && !passes_to_node
             || self.services.origin.publishes().holds_back(&self.handle)
+    }
+
+    fn are_steps_paused(&self) -> bool {
+        self.services.state.are_steps_paused(Originator::Client)
     }
 
     /// Restarts the time of a close that waits for publishes, until the leaders have answered.
@@ -411,7 +394,7 @@ impl<P: Protocol> ClientSession<P> {
             // It keeps no place in line that it could not use.
             return self.memory.release_commit();
         }
-        if self.is_gate_closed() || self.services.state.are_steps_paused(Originator::Client) {
+        if self.is_gate_closed(self.memory.unparsed()) || self.are_steps_paused() {
             self.pause.begin_at_gate(self.handle.id, now);
         } else if self.batches.is_copying() {
             self.note_continued(now);
@@ -440,13 +423,13 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     fn note_continued(&mut self, now: Timestamp) {
-        self.held_close.note_progress(now);
+        self.close.note_progress(now);
         self.services.state.connections().note_continued();
     }
 
     #[inline]
-    fn is_gate_closed(&self) -> bool {
-        let input = NextTurn::Input { unparsed: self.memory.unparsed() };
+    fn is_gate_closed(&self, unparsed: usize) -> bool {
+        let input = NextTurn::Input { unparsed };
         let next = if self.batches.is_copying() { NextTurn::Copies } else { input };
         self.gate.is_closed(&self.connection, next, &self.handle, &self.services.state)
     }
@@ -455,7 +438,12 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[inline]
     pub fn waits_at_gate(&mut self, now: Timestamp) -> bool {
-        if !self.is_gate_closed() || self.is_finishing || !self.is_open() {
+        self.pauses_at_gate(self.memory.unparsed(), now)
+    }
+
+    #[inline]
+    fn pauses_at_gate(&mut self, unparsed: usize, now: Timestamp) -> bool {
+        if !self.is_gate_closed(unparsed) || self.is_finishing || !self.is_open() {
             return false;
         }
         self.now = now;
@@ -550,7 +538,7 @@ impl<P: Protocol> ClientSession<P> {
             !state.is_current(now) || (self.handle.uses_credit() && !state.may_deliver(now));
         self.handle.unconfirmed.is_full()
             || self.awaits_turn()
-            || self.held_close.deadline().is_some()
+            || self.close.is_held()
             || !self.connection.wants_read()
             || (lacks_lease && self.is_open())
     }
@@ -601,16 +589,14 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether the socket should be closed once the output is written.
     pub fn is_closed(&self) -> bool {
-        self.connection.is_closed() || self.silence.end().is_some_and(|until| until <= self.now)
+        self.connection.is_closed() || self.close.is_unanswered(self.now)
     }
 
     /// Returns when [`ClientSession::run`] must be called even without a wake-up.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let throttle_end = self.pause.ends_after(self.now);
-        let silence_end = self.silence.end().filter(|until| *until > self.now);
         let earliest = Timestamp::earliest;
-        let own = earliest(self.refresh_due, earliest(throttle_end, silence_end));
-        let own = earliest(own, self.held_close.deadline());
+        let own = earliest(self.refresh_due, earliest(throttle_end, self.close.deadline(self.now)));
         let own = earliest(own, self.local.waiting_close.map(|_| self.now.plus(CLOSE_POLL_MS)));
         earliest(self.connection.next_deadline(), earliest(own, self.memory.next_deadline()))
     }
@@ -682,7 +668,7 @@ impl<P: Protocol> ClientSession<P> {
             self.local.awaiting_turn.clear();
             self.memory.release_commit();
         } else if self.awaits_turn() && !was_waiting {
-            self.held_close.note_progress(now);
+            self.close.note_progress(now);
         }
         self.was_open |= self.is_open();
         while !self.local.events.is_empty() {
