@@ -64,6 +64,25 @@ fn only_its_bind_waits_for_a_replay_without_room() {
 }
 
 #[test]
+fn replay_waits_while_the_indexes_outgrow_an_alarm() {
+    let (mut broker, queue) = with_long_history();
+    for index_bytes in [0, 200] {
+        broker.node.state().index_growth().note_above_watermark(index_bytes, 1000);
+    }
+    let is_answered = begin_bind(&broker);
+    broker.pass(60_000);
+    assert_eq!((n_ready(&broker.node, queue), is_answered.load(Ordering::SeqCst)), (0, false));
+
+    broker.node.resources().limit_indexes(false);
+    for _ in 0..LENGTH {
+        broker.pass(100);
+        broker.sync();
+    }
+    assert!(is_answered.load(Ordering::SeqCst));
+    assert_eq!(take_numbers(&broker, queue), Vec::from_iter(0..LENGTH));
+}
+
+#[test]
 fn unbind_ends_a_replay() {
     let (mut broker, queue) = with_long_history();
     set_room(&broker, -1);
