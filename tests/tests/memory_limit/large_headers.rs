@@ -2,9 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
-use leveret_tests::{Client, Outgoing, arguments, exchange, queue};
+use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, eventually, exchange, pause, queue, tx};
 use serde_json::json;
 
 use super::nodes::Nodes;
@@ -16,8 +17,12 @@ const HEADER_BYTES: usize = 120_000;
 const SHOVEL_PATH: &str = "/api/parameters/shovel/%2f/s";
 
 fn message_for(exchange: &str, key: &str) -> Outgoing {
+    message_with(HEADER_BYTES, exchange, key)
+}
+
+fn message_with(header_bytes: usize, exchange: &str, key: &str) -> Outgoing {
     let mut headers = Vec::new();
-    TableWriter::new(&mut headers).string("note", "n".repeat(HEADER_BYTES));
+    TableWriter::new(&mut headers).string("note", "n".repeat(header_bytes));
     let properties = PropertiesWriter {
         headers: Some(&headers),
         delivery_mode: Some(PERSISTENT),
@@ -77,6 +82,36 @@ fn replay_of_a_recent_history_is_copied_in_steps() {
     let destination = "amq.fanout".into();
     client.send(1, exchange::Bind { source: "h".into(), destination, ..exchange::Bind::default() });
     await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn commit_pauses_while_it_fills_the_memory_during_an_alarm() {
+    const N_MESSAGES: u32 = 60;
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let broker = nodes.brokers()[0];
+    let mut client = Client::connect(broker);
+    client.call(1, tx::Select {});
+    for _ in 0..N_MESSAGES {
+        client.publish(1, &message_with(5000, "amq.fanout", ""));
+    }
+    // The commit has no message of its own, so the alarm does not block it.
+    client.counts(1, "q0");
+    nodes.set_memory_alarm(true);
+    client.send(1, tx::Commit {});
+    eventually("the commit pauses", TIMEOUT, || {
+        broker.log().contains("large commits wait").then_some(())
+    });
+    let mut observer = Client::connect(broker);
+    pause(Duration::from_millis(500));
+    let (n_paused, _) = observer.counts(1, "q0");
+    pause(Duration::from_millis(500));
+    assert_eq!(observer.counts(1, "q0").0, n_paused);
+    assert!(n_paused < N_MESSAGES);
+
+    nodes.set_memory_alarm(false);
+    await_messages(&nodes, N_MESSAGES);
     nodes.check_peaks();
 }
 
