@@ -161,6 +161,32 @@ fn mqtt_topic_aliases_count_as_objects() {
     });
 }
 
+#[test]
+fn uploads_that_are_closed_for_stalling_keep_no_input() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let mut frames = BytesMut::new();
+    let publish = basic::AMQPMethod::Publish(basic::Publish::default());
+    put_method(&mut frames, 1, &AMQPClass::Basic(publish));
+    let size = 120_000_u64.to_be_bytes();
+    let header = [&[2, 0, 1, 0, 0, 0, 14, 0, 60, 0, 0][..], &size, &[0, 0, 0xce]].concat();
+    let body = padded(&[&[3, 0, 1][..], &size[4..]].concat(), 100_000);
+    let input = [&frames[..], &header, &body].concat();
+    let mut clients = Vec::from_iter((0..1800).map(|_| Client::connect(nodes.brokers()[0])));
+    clients.iter_mut().for_each(|client| client.send_bytes(&input));
+    eventually("most uploads are closed", TIMEOUT, || {
+        let node = nodes.http().get("/api/nodes");
+        let n_closed = &node[0]["leveret_memory_budget"]["closed_connections"]["upload_stalled"];
+        (n_closed.as_u64() >= Some(1100)).then_some(())
+    });
+    nodes.check_no_alarm();
+
+    // A client that returns still learns the reason.
+    let first = &mut clients[0];
+    first.send_bytes(&padded(b"", 20_001));
+    assert_eq!(first.closed().code, 506);
+    first.expect_end();
+}
+
 /// Opens `n` sockets, then sends `input` on each, and waits until the broker has closed the last.
 fn leave_unfinished(nodes: &Nodes, address: SocketAddr, n: usize, input: &[u8]) {
     let mut sockets = Vec::from_iter((0..n).map(|_| open(address, b"")));

@@ -91,6 +91,8 @@ pub struct Connection {
     incarnation: u32,
     /// The number of input bytes that the last `receive` did not consume.
     unconsumed: usize,
+    /// The missing bytes of a frame that a closing connection drops as it arrives.
+    bytes_to_skip: usize,
     /// The channels whose buffered frames wait until the client has read its responses.
     deferred: Vec<u16>,
 }
@@ -130,6 +132,7 @@ impl Protocol for Connection {
             backend_wait: None,
             incarnation: 0,
             unconsumed: 0,
+            bytes_to_skip: 0,
             deferred: Vec::new(),
         }
     }

@@ -25,7 +25,7 @@ use crate::discharge;
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
-use crate::limits::{CLOSE_WAIT_MS, OPEN_REQUESTS_MAX};
+use crate::limits::{CLOSE_WAIT_MS, CLOSING_INPUT_BYTES_MAX, OPEN_REQUESTS_MAX};
 use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
@@ -50,6 +50,8 @@ struct Control {
     /// Set while the client's `close` waits for its commits, which it does until this time.
     /// The time does not apply while a turn is awaited.
     close_deadline: Option<Timestamp>,
+    /// The missing bytes of a frame that a closing connection drops as it arrives.
+    bytes_to_skip: usize,
     name: &'static str,
     delivery_time: Timestamp,
 }
@@ -334,8 +336,18 @@ impl Control {
     }
 
     fn await_close(&mut self, input: &[u8], shared: &Shared) -> usize {
+        if self.bytes_to_skip > 0 {
+            let n_skipped = self.bytes_to_skip.min(input.len());
+            self.bytes_to_skip -= n_skipped;
+            return n_skipped;
+        }
         match Frame::split(input, shared.frame_max()) {
-            Ok(None) => 0,
+            Ok(None) if input.len() <= CLOSING_INPUT_BYTES_MAX => 0,
+            Ok(None) => {
+                let size = u32::from_be_bytes([input[0], input[1], input[2], input[3]]);
+                self.bytes_to_skip = size as usize - input.len();
+                input.len()
+            }
             Ok(Some((frame, len))) => {
                 if descriptor_code(frame.body) == Ok(Close::CODE) {
                     self.phase = Phase::Closed;
@@ -601,6 +613,7 @@ impl Protocol for Connection {
             late_login: None,
             responder: None,
             close_deadline: None,
+            bytes_to_skip: 0,
             name: Self::NAME,
             delivery_time: now,
         };

@@ -99,6 +99,12 @@ impl World {
         self.driver().settle();
     }
 
+    /// Returns the bytes of input that the connection has not consumed.
+    #[cfg(test)]
+    pub(crate) fn n_unread(&self) -> usize {
+        self.socket.unread.len()
+    }
+
     /// Advances the clock, stopping at every deadline.
     pub fn pass(&mut self, ms: u64) {
         self.driver().pass(ms);

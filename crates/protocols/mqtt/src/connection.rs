@@ -217,6 +217,10 @@ impl Connection {
         if let Err(fault) = result.and_then(|answer| conversation.advance(answer, &mut cx)) {
             conversation.fail(fault, &mut cx);
         }
+        if matches!(self.conversation.phase(), Phase::Draining(..) | Phase::Closed) {
+            // The connection may stay for seconds, but reads no more.
+            self.framer = Framer::default();
+        }
         self.client.flush_settles(broker);
         self.core.track_backpressure(self.wants_read(), out, self.now);
     }

@@ -179,6 +179,12 @@ impl World {
         self.clients.get(&id).is_none_or(|client| client.connection.is_closed())
     }
 
+    /// Returns the bytes that a connection holds of an incomplete packet.
+    #[cfg(test)]
+    pub(crate) fn n_buffered(&self, id: ConnectionId) -> usize {
+        self.clients[&id].connection.incomplete_input().buffered
+    }
+
     /// Closes a socket.
     pub fn drop_socket(&mut self, id: ConnectionId) {
         if let Some(mut client) = self.clients.remove(&id) {

@@ -299,6 +299,21 @@ fn idle_client_gets_a_short_silence_at_shutdown() {
 }
 
 #[test]
+fn closing_connection_keeps_no_incomplete_frame_and_still_finds_the_answer() {
+    let (node, _) = with_backlog(0, 0);
+    let mut client = node.connect();
+    publish(&mut client, b'q', 100 * KIB);
+    client.method(0, (10, 51), &[]);
+    client.send_in_reads(50 * KIB, node.now);
+    assert!(client.session.memory.unparsed() > 49 * KIB);
+    client.session.handle_events(vec![Event::forced_close("stop")], node.now);
+    client.send_in_reads(60 * KIB, node.now);
+    assert_eq!((client.session.memory.unparsed(), client.session.is_closed()), (0, false));
+    client.send(node.now);
+    assert!(client.session.is_closed());
+}
+
+#[test]
 fn shutdown_is_not_a_failed_delivery() {
     for (is_shutdown, n_left) in [(true, 1), (false, 0)] {
         let node = Standalone::new();

@@ -1,6 +1,8 @@
 //! Tests of the handshake, the timers, sessions and the close.
 
-use leveret_amqp10::{Begin, Close, Detach, End, ProtocolHeader, SaslInit, SaslResponse};
+use leveret_amqp10::{
+    Begin, Close, Detach, End, Performative, ProtocolHeader, SaslInit, SaslResponse,
+};
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
 use leveret_frontend::{ConnectionEnd, ConnectionSettings, Mechanism, Peer};
@@ -139,6 +141,27 @@ fn late_answers_hold_back_only_their_link() {
     world.node.answer_calls(1);
     world.send([]);
     assert_eq!(world.lines(), ["attach", "a"]);
+}
+
+#[test]
+fn closing_connection_keeps_no_incomplete_frame_and_still_finds_the_close() {
+    let mut world = with_queue("quorum", &[]);
+    let mut frame = Vec::new();
+    Performative::from(receiver(1, &"q".repeat(9000))).put(&mut frame, 0);
+    world.send(&frame[..3000]);
+    assert_eq!(world.n_unread(), 3000);
+    world.node.post(ID, Event::forced_close("stop"));
+    for part in [&[], &frame[3000..6000], &frame[6000..]] {
+        world.send(part);
+        assert_eq!(world.n_unread(), 0);
+    }
+    let mut close = Vec::new();
+    Performative::from(Close::default()).put(&mut close, 0);
+    for byte in close {
+        assert!(!world.connection.is_closed());
+        world.send([byte]);
+    }
+    assert!(world.connection.is_closed());
 }
 
 #[test]

@@ -49,6 +49,17 @@ fn large_packet_is_collected_and_waits_for_an_alarm() {
 }
 
 #[test]
+fn closed_connection_keeps_no_incomplete_packet() {
+    let mut world = world();
+    let client = world.clean("a");
+    world.send(client, &publish(0x30, "t", 0, &"x".repeat(200_000))[..100_000]);
+    assert_eq!(world.n_buffered(client), 100_000);
+    world.node.post(client, Event::forced_close("stop"));
+    world.send(client, &[]);
+    assert_eq!(world.n_buffered(client), 0);
+}
+
+#[test]
 fn small_or_advanced_packet_that_began_before_an_alarm_is_finished_and_the_next_waits() {
     for (size, n_early) in [(5000, 3000), (100_000, 40_000)] {
         let mut world = world();
