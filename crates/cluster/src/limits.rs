@@ -98,7 +98,8 @@ pub struct Limits {
     /// The size from which checkpoints get their own batch. Less adds little to an fsync.
     pub split_checkpoint_bytes: usize,
     /// The size from which any commit record is written on its own. The store holds several copies
-    /// of a record that it must write atomically with checkpoints.
+    /// of a record that it must write atomically with checkpoints. It is lower on a node with
+    /// little memory.
     #[doc(hidden)]
     pub huge_record_bytes: u64,
     /// A queue with fewer bytes of resident blocks is paged out only if short queues fill half of

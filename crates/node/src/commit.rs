@@ -212,6 +212,7 @@ impl GroupCommit {
             checkpoints,
             quarantined,
             record_bytes: 0,
+            has_huge_record: false,
             gcn: Gcn(0),
             is_atomic: false,
             new_slots: Vec::new(),
@@ -220,6 +221,8 @@ impl GroupCommit {
             sealed.add(entry, &mut bodies, slot)?;
         }
         sealed.record_bytes = (sealed.batch.record.len() + bodies.spliced_bytes()) as u64;
+        let huge_bytes = journal.scale_to_memory(Limits::get().huge_record_bytes as usize);
+        sealed.has_huge_record = sealed.record_bytes >= huge_bytes.max(1) as u64;
         sealed.splices = bodies.into_splices();
         sealed.batch.dropped_slots.extend(dropped);
         // A crash must not leave a replica with two slots, or with the log of a snapshot only.
@@ -227,7 +230,7 @@ impl GroupCommit {
             self.is_member() && !new_slots.is_empty() && !sealed.batch.dropped_slots.is_empty();
         sealed.is_atomic = has_snapshot_end || may_change_slots;
         sealed.new_slots = new_slots;
-        if !sealed.has_huge_record() && self.checkpoints.window().skips_record_parts {
+        if !sealed.has_huge_record && self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use foldhash::HashSet;
 use leveret_cluster::ids::Position;
-use leveret_cluster::limits::Limits;
 use leveret_cluster::replication::WriteTicket;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, write_group_to};
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
@@ -36,6 +35,8 @@ pub struct SealedGroup {
     /// Slots whose messages must be exported before the batch is written.
     pub(super) quarantined: IdMap<Slot, Arc<QueueCell>>,
     pub(super) record_bytes: u64,
+    /// Whether the record would take too much memory in the database, whatever it consists of.
+    pub(super) has_huge_record: bool,
     pub(super) gcn: Gcn,
     /// Whether the batch must be written in one piece.
     pub(super) is_atomic: bool,
@@ -115,11 +116,7 @@ impl SealedGroup {
     /// Returns whether the record is worth a write of its own, to save its copies in the database.
     pub(super) fn has_large_record(&self) -> bool {
         let spliced: usize = self.splices.iter().map(|(_, body)| body.len()).sum();
-        self.has_huge_record() || spliced >= SPLIT_SPLICED_BYTES
-    }
-
-    pub(super) fn has_huge_record(&self) -> bool {
-        self.record_bytes >= Limits::get().huge_record_bytes
+        self.has_huge_record || spliced >= SPLIT_SPLICED_BYTES
     }
 
     /// Takes the first checkpoints of new slots out of a group with a large record, which the store
@@ -157,6 +154,7 @@ impl SealedGroup {
             checkpoints: std::mem::take(&mut self.checkpoints),
             quarantined: IdMap::default(),
             record_bytes: 0,
+            has_huge_record: false,
             gcn: Gcn(0),
             is_atomic: true,
             new_slots: Vec::new(),

@@ -474,3 +474,14 @@ fn huge_record_is_split_from_small_checkpoints() {
         assert_eq!(drained(&bench.crash()), [0, 1]);
     }
 }
+
+#[test]
+fn smaller_record_is_written_alone_on_a_node_with_little_memory() {
+    for (backlog_bytes, is_alone) in [(8 << 20, false), (1 << 20, true)] {
+        let bench = Bench::new();
+        bench.node.set_write_backlog(backlog_bytes);
+        bench.fill(3000, 1000, true);
+        let mut group = bench.seal().expect("messages were published");
+        assert_eq!(group.split_new_slots().is_some(), is_alone);
+    }
+}
