@@ -58,8 +58,8 @@ pub(crate) struct QueueMemory {
     n_short_checks: AtomicUsize,
     /// Memory checks since paging last freed anything.
     n_fruitless_checks: AtomicUsize,
-    /// Whether the last memory check has found too much, and so has requested paging.
-    had_excess: AtomicBool,
+    /// The bytes that the last memory check has found, if it has requested paging, and otherwise 0.
+    tried_bytes: AtomicUsize,
     /// Whether the last memory check has found too many interleaved messages.
     assigns_in_runs: AtomicBool,
 }
@@ -81,7 +81,7 @@ impl QueueMemory {
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
             n_fruitless_checks: AtomicUsize::default(),
-            had_excess: AtomicBool::default(),
+            tried_bytes: AtomicUsize::default(),
             assigns_in_runs: AtomicBool::default(),
         })
     }
@@ -144,13 +144,16 @@ impl QueueMemory {
         journal.loads().set_allowance(self.read_allowance(used).max(freed / 2));
         let target =
             if budget.is_short() { limit.min(limits.total / RESTING_SHARE) } else { limit };
-        // If paging frees nothing, waiting cannot help, and the alarm is the bound.
-        let was_tried = self.had_excess.swap(used > target, Ordering::Relaxed);
-        let pageable = if is_paging || !was_tried { used } else { 0 };
-        // Large messages have waited for their room, but the copies of small ones have not.
+        // Waiting cannot free what paging has tried in vain, so the alarm is the bound for that.
+        let tried = self.tried_bytes.swap(if used > target { used } else { 0 }, Ordering::Relaxed);
+        let stuck = if is_paging { 0 } else { tried.min(used) };
+        let pageable = used - stuck;
+        // Large messages have waited for their room, but the copies of small ones have not. Stuck
+        // bytes still fill the queues' limit, and leave only the margin above it.
+        let small = (used - large_bytes).saturating_sub(stuck.saturating_sub(large_bytes + limit));
         let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
         let room = left(limits.total + limits.largest_without_turn(), pageable)
-            .min(left(short_from, pageable.saturating_sub(large_bytes)));
+            .min(left(short_from, small));
         journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
         let credit = self.state.memory_credit();
         if room >= 0 && (!budget.is_exhausted() || self.is_at_rest(large_bytes.min(pageable))) {

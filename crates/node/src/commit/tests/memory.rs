@@ -485,3 +485,21 @@ fn smaller_record_is_written_alone_on_a_node_with_little_memory() {
         assert_eq!(group.split_new_slots().is_some(), is_alone);
     }
 }
+
+#[test]
+fn publishes_after_paging_has_freed_nothing_get_their_room_once() {
+    let bench = Bench::new();
+    bench.node.memory().set_limits(MemoryLimits::new(1 << 20, 1 << 20));
+    let is_overrun_after_check = || {
+        bench.node.limit_memory(0);
+        bench.node.state().journal().pressure().is_overrun()
+    };
+    // The index of this message stays above the limit.
+    bench.fill(1, 10_000, false);
+    for _ in 0..3 {
+        assert!(!is_overrun_after_check());
+        bench.commit();
+    }
+    bench.fill(60, 10_000, false);
+    assert!(is_overrun_after_check());
+}
