@@ -145,7 +145,7 @@ impl PublishGate {
         let budget = state.memory().limits().total;
         let is_new = connection.counters().messages.publish == 0;
         let may_consume = is_consumer(connection) || is_new && next.has_small_input(connection);
-        // During a pause an alarm stops nearly all publishes, and only consumers can end it.
+        // Only consumers can end a pause. The next check of the alarms stops nearly all publishes.
         match (may_consume, state.are_steps_paused(Originator::Client)) {
             (true, true) => usize::MAX,
             (true, false) | (false, true) => CONSUMER_FAN_OUT_BUDGETS * budget,

@@ -57,7 +57,9 @@ impl IndexGrowth {
         self.n_shares.store(n_shares, Ordering::Relaxed);
         match (was_paused, self.pauses(Originator::Client)) {
             (false, true) => {
-                warn!("memory alarm: fan-outs and large commits wait for consumers or a purge")
+                warn!(
+                    "memory is above the watermark; fan-outs and large commits wait for consumers"
+                )
             }
             (true, false) => info!("fan-outs and large commits continue"),
             _ => {}

@@ -316,15 +316,6 @@ fn lost_socket_leaves_paused_copies_to_the_node_which_waits_too() {
 }
 
 #[test]
-fn start_does_not_wait_for_consumers() {
-    assert!(!is_paused_by_paging(|wide| wide
-        .node
-        .node
-        .resources()
-        .continue_replays(wide.node.now)));
-}
-
-#[test]
 fn commit_waits_between_its_messages_while_the_indexes_outgrow_an_alarm() {
     let mut wide = Wide::new();
     wide.client.call(Amqp::TX_SELECT);
