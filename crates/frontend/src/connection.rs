@@ -3,6 +3,7 @@
 //! | Type | Job |
 //! |---|---|
 //! | [`ConnectionCore`] | alarms, backpressure, token expiry, and the reports to the node |
+//! | [`FrameSkipper`] | drops incomplete frames during a close |
 //! | [`IdleTimer`] | heartbeats, and the timeout of a silent client |
 //! | [`Login`] | authentication, the connection limits and access to the vhost |
 //! | [`Operations`] | repeats an operation once an external backend has decided its permissions |
@@ -11,6 +12,7 @@ mod idle;
 mod login;
 mod operations;
 pub mod sasl;
+mod skip;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +30,7 @@ use crate::subscriber::Input;
 pub use idle::{IdleTimeouts, IdleTimer};
 pub use login::{Login, LoginCredentials, LoginFailure, LoginProgress, TokenRenewal};
 pub use operations::Operations;
+pub use skip::FrameSkipper;
 
 /// The state that a connection has in any protocol, besides its [`ClientState`].
 #[derive(Debug)]

@@ -20,7 +20,7 @@ mod token;
 use std::sync::Arc;
 
 use leveret_codec::{Splitter, Table};
-use leveret_frontend::connection::{ConnectionCore, Login};
+use leveret_frontend::connection::{ConnectionCore, FrameSkipper, Login};
 use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::objects::{ObjectCharge, properties_bytes};
@@ -91,8 +91,7 @@ pub struct Connection {
     incarnation: u32,
     /// The number of input bytes that the last `receive` did not consume.
     unconsumed: usize,
-    /// The missing bytes of a frame that a closing connection drops as it arrives.
-    bytes_to_skip: usize,
+    skipper: FrameSkipper,
     /// The channels whose buffered frames wait until the client has read its responses.
     deferred: Vec<u16>,
 }
@@ -132,7 +131,7 @@ impl Protocol for Connection {
             backend_wait: None,
             incarnation: 0,
             unconsumed: 0,
-            bytes_to_skip: 0,
+            skipper: FrameSkipper::default(),
             deferred: Vec::new(),
         }
     }

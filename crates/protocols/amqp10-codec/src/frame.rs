@@ -92,6 +92,15 @@ impl<'a> Frame<'a> {
         let channel = u16::from_be_bytes([c0, c1]);
         Ok(input.get(start..end).map(|body| (Self { kind, channel, body }, end)))
     }
+
+    /// Returns the size of a frame that [`Self::split`] has found incomplete, and the start of its
+    /// body. Returns `None` until the body has begun.
+    #[must_use]
+    pub fn peek(input: &'a [u8]) -> Option<(usize, &'a [u8])> {
+        let &[s0, s1, s2, s3, offset] = input.first_chunk()?;
+        let size = u32::from_be_bytes([s0, s1, s2, s3]);
+        Some((size as usize, input.get(usize::from(offset) * 4..)?))
+    }
 }
 
 /// Appends an empty frame.

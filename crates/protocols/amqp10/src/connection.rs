@@ -21,11 +21,12 @@ use leveret_frontend::{
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 
+use crate::close_search::CloseSearch;
 use crate::discharge;
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
-use crate::limits::{CLOSE_WAIT_MS, CLOSING_INPUT_BYTES_MAX, OPEN_REQUESTS_MAX};
+use crate::limits::{CLOSE_WAIT_MS, OPEN_REQUESTS_MAX};
 use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
@@ -50,8 +51,6 @@ struct Control {
     /// Set while the client's `close` waits for its commits, which it does until this time.
     /// The time does not apply while a turn is awaited.
     close_deadline: Option<Timestamp>,
-    /// The missing bytes of a frame that a closing connection drops as it arrives.
-    bytes_to_skip: usize,
     name: &'static str,
     delivery_time: Timestamp,
 }
@@ -64,7 +63,7 @@ enum Phase {
     /// The client has sent `close`. The broker's follows the deletion of the exclusive queues.
     Leaving,
     /// The broker has sent `close`, and waits for the client's until the given time.
-    Closing(Timestamp),
+    Closing(Timestamp, CloseSearch),
     /// Input is discarded until the given time.
     Refused(Timestamp),
     Closed,
@@ -198,7 +197,7 @@ impl Control {
                     && !shared.client.has_too_many_unconfirmed()
             }
             Phase::Handshake(handshake, _) => handshake.wants_input(),
-            Phase::Closing(_) | Phase::Refused(_) => true,
+            Phase::Closing(..) | Phase::Refused(_) => true,
             Phase::Leaving | Phase::Closed => false,
         }
     }
@@ -218,10 +217,16 @@ impl Control {
             && cx.shared.client.budget.remaining() > 0
             && !cx.out.has_too_many_responses()
         {
-            let n_used = match self.phase {
+            let n_used = match &mut self.phase {
                 Phase::Running => self.receive_frame(rest, cx),
                 Phase::Handshake(..) => self.receive_handshake(rest, cx),
-                Phase::Closing(_) => self.await_close(rest, cx.shared),
+                Phase::Closing(_, search) => {
+                    let n_used = search.receive(rest, cx.shared.frame_max());
+                    if search.is_done() {
+                        self.phase = Phase::Closed;
+                    }
+                    n_used
+                }
                 _ => rest.len(),
             };
             if n_used == 0 {
@@ -332,29 +337,6 @@ impl Control {
         let call = Call::Command(Command::DeleteOwned { connection: client.id });
         if let Some(answer) = client.call(client.key(), call, cx.broker) {
             self.on_own_answer(answer, cx);
-        }
-    }
-
-    fn await_close(&mut self, input: &[u8], shared: &Shared) -> usize {
-        if self.bytes_to_skip > 0 {
-            let n_skipped = self.bytes_to_skip.min(input.len());
-            self.bytes_to_skip -= n_skipped;
-            return n_skipped;
-        }
-        match Frame::split(input, shared.frame_max()) {
-            Ok(None) if input.len() <= CLOSING_INPUT_BYTES_MAX => 0,
-            Ok(None) => {
-                let size = u32::from_be_bytes([input[0], input[1], input[2], input[3]]);
-                self.bytes_to_skip = size as usize - input.len();
-                input.len()
-            }
-            Ok(Some((frame, len))) => {
-                if descriptor_code(frame.body) == Ok(Close::CODE) {
-                    self.phase = Phase::Closed;
-                }
-                len
-            }
-            Err(_) => input.len(),
         }
     }
 
@@ -558,7 +540,7 @@ impl Control {
             Phase::Handshake(..) | Phase::Refused(_) => {
                 self.refuse(Refusal::Now(fault.to_end()), cx)
             }
-            Phase::Closing(_) | Phase::Closed => {}
+            Phase::Closing(..) | Phase::Closed => {}
         }
     }
 
@@ -566,7 +548,7 @@ impl Control {
         cx.shared.core.set_end(fault.to_end());
         self.close_sessions(true, cx);
         Close { error: Some(fault.to_error()) }.put(cx.out.buf(), 0);
-        self.phase = Phase::Closing(cx.now.plus(CLOSE_WAIT_MS));
+        self.phase = Phase::Closing(cx.now.plus(CLOSE_WAIT_MS), CloseSearch::default());
     }
 
     fn state(&self, shared: &Shared) -> ConnectionState {
@@ -574,7 +556,7 @@ impl Control {
             Phase::Handshake(handshake, _) => handshake.state(),
             Phase::Running if self.late_login.is_some() => ConnectionState::Opening,
             Phase::Running => shared.core.alarm.connection_state(),
-            Phase::Leaving | Phase::Closing(_) | Phase::Refused(_) => ConnectionState::Closing,
+            Phase::Leaving | Phase::Closing(..) | Phase::Refused(_) => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
@@ -613,7 +595,6 @@ impl Protocol for Connection {
             late_login: None,
             responder: None,
             close_deadline: None,
-            bytes_to_skip: 0,
             name: Self::NAME,
             delivery_time: now,
         };
@@ -751,7 +732,7 @@ impl Protocol for Connection {
             }
             // A backend has its own timeout.
             Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),
-            Phase::Closing(until) | Phase::Refused(until) => Some(*until),
+            Phase::Closing(until, _) | Phase::Refused(until) => Some(*until),
             Phase::Leaving | Phase::Closed => None,
         }
     }

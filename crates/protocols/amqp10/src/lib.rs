@@ -37,6 +37,7 @@
 #![forbid(unsafe_code)]
 
 mod channel;
+mod close_search;
 mod connection;
 mod dialect;
 mod discharge;

@@ -19,9 +19,6 @@ pub(crate) const CANCEL_CAUSE_WAIT_MS: u64 = 1000;
 /// it closes the socket of a refused handshake.
 pub(crate) const CLOSE_WAIT_MS: u64 = 3000;
 
-/// The most that a connection keeps of an incomplete frame during that wait. It skips a larger one.
-pub(crate) const CLOSING_INPUT_BYTES_MAX: usize = 2048;
-
 /// The transfer frames that a session accepts ahead. The window is restored when half is used.
 pub(crate) const INCOMING_WINDOW: u32 = 16 * 1024;
 

@@ -22,9 +22,6 @@ use crate::limits::UNREAD_RETURNS_BYTES_MAX;
 const METHOD_MIN: usize = 4;
 const HEADER_MIN: usize = 12;
 
-/// More than the payload of any connection.close, whose text has at most 255 bytes.
-const CLOSE_BYTES_MAX: u32 = 512;
-
 impl Connection {
     /// Handles the complete frames at the start of `input`, up to the turn's budget. Returns the
     /// number of bytes consumed.
@@ -35,8 +32,7 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> usize {
-        let mut used = self.bytes_to_skip.min(input.len());
-        self.bytes_to_skip -= used;
+        let mut used = self.skipper.resume(input);
         let unread_returns = out.returns_len();
         self.shared.client.budget.begin_turn();
         self.replay_deferred(now, broker, out);
@@ -53,8 +49,11 @@ impl Connection {
                     if !self.core.alarm.is_clear() && self.begins_large_header(rest, used) {
                         self.on_content(out);
                     }
-                    if matches!(self.phase, Phase::AwaitingClose { .. }) {
-                        used += self.skip_unless_close(rest);
+                    // No close is large enough to be skipped.
+                    if matches!(self.phase, Phase::AwaitingClose { .. })
+                        && let Some((head, _)) = FrameHead::split(rest)
+                    {
+                        used += self.skipper.begin(rest, head.size as usize + FRAME_OVERHEAD);
                     }
                     break;
                 }
@@ -93,17 +92,6 @@ impl Connection {
             && head.size as usize > UNCOUNTED_BYTES_MAX
             && !IncompleteInput::one(self.unconsumed.saturating_sub(offset), 0).is_under_way()
             && channel.is_some_and(|it| it.state() == State::Open && !it.expects_annotation())
-    }
-
-    /// Drops an incomplete frame that is too large to be a close, and returns the bytes consumed.
-    #[cold]
-    fn skip_unless_close(&mut self, frame: &[u8]) -> usize {
-        let Some((head, _)) = FrameHead::split(frame) else { return 0 };
-        if head.size <= CLOSE_BYTES_MAX {
-            return 0;
-        }
-        self.bytes_to_skip = head.size as usize + FRAME_OVERHEAD - frame.len();
-        frame.len()
     }
 
     /// Returns whether all input is discarded without parsing.

@@ -1,7 +1,7 @@
 //! Tests of the handshake, the timers, sessions and the close.
 
 use leveret_amqp10::{
-    Begin, Close, Detach, End, Performative, ProtocolHeader, SaslInit, SaslResponse,
+    Begin, Close, Detach, End, Error, Performative, ProtocolHeader, SaslInit, SaslResponse,
 };
 use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
@@ -160,6 +160,22 @@ fn closing_connection_keeps_no_incomplete_frame_and_still_finds_the_close() {
     for byte in close {
         assert!(!world.connection.is_closed());
         world.send([byte]);
+    }
+    assert!(world.connection.is_closed());
+}
+
+#[test]
+fn large_close_in_pieces_ends_the_wait_with_its_last_byte() {
+    let mut world = with_queue("quorum", &[]);
+    world.node.post(ID, Event::forced_close("stop"));
+    let text = "x".repeat(5000);
+    let error = Error::new("amqp:internal-error", &text);
+    let mut close = Vec::new();
+    Performative::from(Close { error: Some(error) }).put(&mut close, 0);
+    for part in close.chunks(2500) {
+        assert!(!world.connection.is_closed());
+        world.send(part);
+        assert_eq!(world.n_unread(), 0);
     }
     assert!(world.connection.is_closed());
 }
