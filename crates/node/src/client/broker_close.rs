@@ -5,9 +5,11 @@
 //! idle connection during a shutdown, and one whose answer cannot be read.
 
 use leveret_engine::Timestamp;
+use leveret_frontend::ConnectionState;
 use leveret_frontend::contract::{Event, Protocol};
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 
+use super::batch::Batches;
 use crate::state::NodeState;
 
 /// How long such a client may stay silent after the close, in milliseconds. The wait only lets its
@@ -22,35 +24,70 @@ pub(super) struct BrokerClose {
     stalled_from: Timestamp,
     /// When the connection ends unless the client sends or receives more.
     silence_end: Option<Timestamp>,
+    /// See [`Self::take_notice`].
+    is_noticed: bool,
 }
 
 impl BrokerClose {
-    /// Takes events that begin with a close, or none to ask for the held ones. Returns those that
-    /// the protocol gets now. `is_copying` is whether the connection has a deferred fan-out.
+    /// Takes events that begin with a close, and returns those that the protocol gets now.
     #[cold]
     pub(super) fn screen(
         &mut self,
-        events: Vec<Event>,
+        mut events: Vec<Event>,
         connection: &mut impl Protocol,
-        is_copying: bool,
+        batches: &Batches,
         state: &NodeState,
         now: Timestamp,
     ) -> Vec<Event> {
+        if !self.try_begin(connection, batches, state, now) {
+            self.held.extend(events.extract_if(.., |event| is_close(event)));
+        }
+        events
+    }
+
+    /// Returns the held closes, unless they must wait longer.
+    #[cold]
+    pub(super) fn release(
+        &mut self,
+        connection: &mut impl Protocol,
+        batches: &Batches,
+        state: &NodeState,
+        now: Timestamp,
+    ) -> Option<Vec<Event>> {
+        self.try_begin(connection, batches, state, now).then(|| std::mem::take(&mut self.held))
+    }
+
+    /// Returns whether a close takes effect now, and if so, begins the wait for the answer.
+    fn try_begin(
+        &mut self,
+        connection: &mut impl Protocol,
+        batches: &Batches,
+        state: &NodeState,
+        now: Timestamp,
+    ) -> bool {
+        let is_copying = batches.is_copying();
         let is_unfinished = connection.has_buffered_input() || is_copying;
         if now < self.stalled_from && is_unfinished && state.is_current(now) {
-            let (closes, others): (Vec<_>, _) = events.into_iter().partition(is_close);
-            self.held.extend(closes);
-            return others;
+            return false;
         }
         if is_copying {
-            // The client's answer would not be read. A shutdown must wait until the node has taken
-            // over the copies, because its steps can pass the queue that has stalled them.
-            self.silence_end = Some(now.plus(CLOSE_SILENCE_MS));
+            // A shutdown must wait until the node has taken over the copies, because its steps can
+            // pass the queue that has stalled them.
             state.connections().note_continued();
-        } else if state.connections().is_shutting_down() && is_idle(connection) {
+        }
+        // The answer is not read while copies are left.
+        if is_copying || state.connections().is_shutting_down() && is_idle(connection) {
             self.silence_end = Some(now.plus(CLOSE_SILENCE_MS));
         }
-        if events.is_empty() { std::mem::take(&mut self.held) } else { events }
+        true
+    }
+
+    /// Returns `true` once for a connection that is closing.
+    #[inline]
+    pub(super) fn take_notice(&mut self, connection: &impl Protocol) -> bool {
+        let is_new = !self.is_noticed && connection.state() == ConnectionState::Closing;
+        self.is_noticed |= is_new;
+        is_new
     }
 
     /// Records that a commit or a batch has had one of several turns.

@@ -301,14 +301,19 @@ impl<P: Protocol> ClientSession<P> {
             let from_close = close_at.map(|at| events.split_off(at));
             self.handle_events(events, now);
             if let Some(events) = from_close {
-                self.handle_close(events, now);
+                let Self { close, connection, batches, services, .. } = self;
+                let due = close.screen(events, connection, batches, &services.state, now);
+                self.handle_events(due, now);
             }
         }
         if let Some(channel) = self.local.waiting_close {
             self.continue_close(channel, now);
         }
-        if self.close.is_held() {
-            self.handle_close(Vec::new(), now);
+        if self.close.is_held()
+            && let Some(closes) =
+                self.close.release(&mut self.connection, &self.batches, &self.services.state, now)
+        {
+            self.handle_events(closes, now);
         }
         if !self.mail.errands.is_empty() {
             errands::run(std::mem::take(&mut self.mail.errands), self, now);
@@ -330,15 +335,12 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
-    /// Handles a close and the events that follow it, or without any, the closes that are held.
-    #[cold]
-    fn handle_close(&mut self, events: Vec<Event>, now: Timestamp) {
-        let is_copying = self.batches.is_copying();
-        let state = &self.services.state;
-        let due = self.close.screen(events, &mut self.connection, is_copying, state, now);
-        if !due.is_empty() {
-            self.handle_events(due, now);
-        }
+    /// Returns whether the unconsumed input must be passed again although nothing has arrived. That
+    /// is so once when a close begins, so that the protocol can drop an incomplete frame.
+    #[doc(hidden)]
+    #[inline]
+    pub fn wants_input_again(&mut self) -> bool {
+        self.close.take_notice(&self.connection)
     }
 
     /// Returns whether a commit, a batch or a fan-out continues once the node has room.
@@ -352,8 +354,9 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     pub fn awaits_room(&self) -> bool {
         // The node takes paused copies over, and the client's deliveries may be what must be freed.
-        let passes_to_node = self.local.awaiting_turn.is_empty() && self.are_steps_paused();
-        self.awaits_turn() && !passes_to_node
+        let makes_copies = self.batches.is_copying() && !self.are_steps_paused();
+        makes_copies
+            || !self.local.awaiting_turn.is_empty()
             || self.services.origin.publishes().holds_back(&self.handle)
     }
 

@@ -22,9 +22,9 @@ use std::time::Duration;
 
 use leveret_engine::Timestamp;
 use leveret_engine::view::{BoxFuture, TlsView};
+use leveret_frontend::ConnectionEnd;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
-use leveret_frontend::{ConnectionEnd, ConnectionState};
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
 use leveret_protocol::connection::Connection;
 use tokio::io::ReadBuf;
@@ -198,8 +198,6 @@ struct Task<P: Protocol, S> {
     pending: Vec<u8>,
     /// Whether `pending` may contain complete frames.
     has_pending_frames: bool,
-    /// See [`Self::offer_pending_at_close`].
-    has_offered_at_close: bool,
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
     cork: Cork,
@@ -232,7 +230,6 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             clock: Arc::clone(&context.clock),
             pending: Vec::new(),
             has_pending_frames: false,
-            has_offered_at_close: false,
             unflushed: false,
             cork: Cork::default(),
             spool: None,
@@ -327,8 +324,8 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             };
             self.update_span(span);
             self.session.run(now, cx.waker());
-            if !self.pending.is_empty() {
-                self.offer_pending_at_close();
+            if !self.pending.is_empty() && self.session.wants_input_again() {
+                self.has_pending_frames = true;
             }
             self.update_span(span);
             if !self.is_corked(cx)
@@ -355,16 +352,6 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-
-    /// Passes the pending input once more when the close begins, so that the protocol can drop an
-    /// incomplete frame. A silent client would keep that in memory until the close times out.
-    fn offer_pending_at_close(&mut self) {
-        if !self.has_offered_at_close && self.session.protocol().state() == ConnectionState::Closing
-        {
-            self.has_offered_at_close = true;
-            self.has_pending_frames = true;
-        }
     }
 
     /// Counts the memory of the handshake, or ends it if the connection has opened.
