@@ -250,13 +250,12 @@ impl Entry {
         let mut totals = self.ledger.totals();
         let Bounds { connection, vhost, node } = self.bounds;
         // Queues can exceed their share through replication, or after a bound was lowered.
-        let stored_of_vhost = match self.kind {
-            Kind::Object => totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
-            Kind::Transaction | Kind::Optional => 0,
-        };
-        let stored_of_node = match self.kind {
-            Kind::Object => totals.stored.of_node().min(node / STORED_SHARE),
-            Kind::Transaction | Kind::Optional => 0,
+        let (stored_of_vhost, stored_of_node) = match self.kind {
+            Kind::Object => (
+                totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
+                totals.stored.of_node().min(node / STORED_SHARE),
+            ),
+            Kind::Transaction | Kind::Optional => (0, 0),
         };
         let others_of_node = stored_of_node + yielded.min(node - node / OPTIONAL_KEPT_SHARE);
         let pool = totals.pool(self.kind);

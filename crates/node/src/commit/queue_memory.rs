@@ -148,9 +148,10 @@ impl QueueMemory {
         let tried = self.tried_bytes.swap(if used > target { used } else { 0 }, Ordering::Relaxed);
         let stuck = if is_paging { 0 } else { tried.min(used) };
         let pageable = used - stuck;
-        // Large messages have waited for their room, but the copies of small ones have not. Stuck
-        // bytes still fill the queues' limit, and leave only the margin above it.
-        let small = (used - large_bytes).saturating_sub(stuck.saturating_sub(large_bytes + limit));
+        // Stuck bytes still fill the queues' limit, and leave only the margin above it.
+        let stuck_above_limit = stuck.saturating_sub(large_bytes + limit);
+        // Large messages have waited for their room, but the copies of small ones have not.
+        let small = (used - large_bytes).saturating_sub(stuck_above_limit);
         let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
         let room = left(limits.total + limits.largest_without_turn(), pageable)
             .min(left(short_from, small));

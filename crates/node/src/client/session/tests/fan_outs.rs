@@ -347,12 +347,12 @@ fn paused_copies_stop_wide_letters_but_no_new_consumer() {
 }
 
 /// Pages out 100 rounds of copies, and returns whether that has caused a pause.
-fn is_paused_by_paging(after_check: impl Fn(&Wide)) -> bool {
+fn is_paused_by_paging(is_above_watermark: bool) -> bool {
     let mut wide = Wide::new();
     wide.node.node.memory().set_limits(MemoryLimits::new(64 * KIB, MIB));
     for _ in 0..100 {
         wide.node.node.limit_memory(KIB);
-        after_check(&wide);
+        wide.node.node.resources().limit_indexes(is_above_watermark);
         wide.node.sync();
         wide.node.pass(100);
         if wide.node.node.state().are_steps_paused(Originator::Client) {
@@ -367,8 +367,8 @@ fn is_paused_by_paging(after_check: impl Fn(&Wide)) -> bool {
 
 #[test]
 fn memory_check_notices_the_index_of_messages_that_are_paged_out() {
-    assert!(is_paused_by_paging(|wide| wide.node.node.resources().limit_indexes(true)));
-    assert!(!is_paused_by_paging(|wide| wide.node.node.resources().limit_indexes(false)));
+    assert!(is_paused_by_paging(true));
+    assert!(!is_paused_by_paging(false));
 }
 
 #[test]
