@@ -2,11 +2,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use leveret_tests::codec::amqp::{AMQPClass, basic};
 use leveret_tests::codec::put_method;
-use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address};
+use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address, pause};
 
 use super::nodes::Nodes;
 use super::{MIB, SMALL_LIMIT, bind_widely};
@@ -185,6 +186,35 @@ fn uploads_that_are_closed_for_stalling_keep_no_input() {
     first.send_bytes(&padded(b"", 20_001));
     assert_eq!(first.closed().code, 506);
     first.expect_end();
+}
+
+#[test]
+fn slow_uploads_of_small_messages_delay_no_prompt_one() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let send = padded(b"SEND\ndestination:/exchange/amq.fanout\n\n", 3000);
+    let mut sockets = Vec::from_iter((0..800).map(|_| open(nodes.first().stomp, STOMP_CONNECT)));
+    for socket in &mut sockets {
+        read_stomp(socket, "CONNECTED");
+        socket.write_all(&send).unwrap();
+    }
+    let mut trickle = || {
+        sockets.iter_mut().for_each(|socket| socket.write_all(&[b'x'; 50]).unwrap());
+        pause(Duration::from_millis(200));
+    };
+    (0..10).for_each(|_| trickle());
+
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    let message = Outgoing::new("amq.fanout", "", vec![0; 10_000]);
+    let publisher = std::thread::spawn(move || client.publish_confirmed(1, &message));
+    while !publisher.is_finished() {
+        trickle();
+    }
+    publisher.join().unwrap();
+
+    sockets.iter_mut().for_each(|it| it.write_all(b"\0DISCONNECT\nreceipt:r\n\n\0").unwrap());
+    sockets.iter_mut().for_each(|socket| read_stomp(socket, "RECEIPT"));
+    nodes.check_no_alarm();
 }
 
 /// Opens `n` sockets, then sends `input` on each, and waits until the broker has closed the last.

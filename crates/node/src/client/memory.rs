@@ -15,6 +15,7 @@ use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::Output;
 use leveret_frontend::memory::{
     Admission, Charge, CloseReason, Holder, IncompleteInput, MemoryBudget, MemoryUse, Reservation,
+    UNCOUNTED_BYTES_MAX,
 };
 
 use self::held::HeldInput;
@@ -95,8 +96,7 @@ impl<'a> Budgets<'a> {
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     upload: Option<Box<Upload>>,
-    /// The incomplete input while there is no `upload`, which would count it. Without a slot, it
-    /// is as of the last read.
+    /// The incomplete input while there is no `upload`, which would count it.
     small_upload: Option<Charge>,
     slot: Option<Box<Slot>>,
     /// The input that the protocol has left to its caller, in bytes.
@@ -135,20 +135,29 @@ impl ConnectionMemory {
         self.unparsed = unparsed;
         let received = input.buffered + unparsed;
         if Upload::is_needed(input, unparsed) {
-            self.small_upload = None;
             let new = || Box::new(Upload::new(budgets.memory, connection));
             self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
+        }
+        if self.upload.is_none() || self.has_outgrown_without_slot(received) {
             let new = || budgets.memory.charge(MemoryUse::SmallUploads, 0);
             self.small_upload.get_or_insert_with(new).resize(received);
+        } else {
+            self.small_upload = None;
         }
         if Slot::is_needed(received) {
-            let new = || Box::new(Slot::new(budgets.slots));
-            self.slot.get_or_insert_with(new).note_size(received, now);
+            self.slot.get_or_insert_default().note_size(received, now);
         } else if received < slot::FREE_BYTES {
             self.slot = None;
         }
+    }
+
+    /// Returns whether a message has become large without taking a slot. It then counts as small
+    /// too until it has room, or any number of them could wait.
+    #[inline]
+    fn has_outgrown_without_slot(&self, received: usize) -> bool {
+        received > UNCOUNTED_BYTES_MAX && self.slot.as_ref().is_some_and(|slot| !slot.is_held())
     }
 
     /// Records the complete input that the protocol keeps until it gets an answer.
@@ -203,13 +212,18 @@ impl ConnectionMemory {
             // What has outgrown its slot keeps that until it has room, or any number could wait.
             if upload.room() > 0 && !Slot::is_needed(upload.received()) {
                 self.slot = None;
+                self.small_upload = None;
             }
-            // A large message that has its room must not wait a second time.
-            let needs_slot = self.slot.as_ref().is_some_and(|slot| !slot.is_held());
-            reader.wants_read &= !upload.is_waiting() && !needs_slot;
+            if let Some(slot) = &mut self.slot {
+                if (2 * slot::FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&upload.received()) {
+                    slot.cover(budgets, reader.vhost);
+                }
+                // A large message that has its room must not wait a second time.
+                reader.wants_read &= slot.is_held() && !upload.is_waiting();
+            }
         }
         let Some(slot) = &mut self.slot else { return Ok(()) };
-        slot.reserve(budgets.slots, reader).inspect_err(|_| self.slot = None)
+        slot.reserve(budgets, reader).inspect_err(|_| self.slot = None)
     }
 
     /// Asks for the turn and the room for a huge body that a commit publishes. Returns whether the
@@ -264,7 +278,7 @@ impl ConnectionMemory {
         let room = || self.upload.as_ref().map_or(0, |upload| upload.room());
         if self.is_waiting() {
             0
-        } else if budgets.slots.is_exhausted() {
+        } else if budgets.slots.is_exhausted() || slot::is_crowded(budgets.memory) {
             room().max(slot::FREE_BYTES)
         } else if budgets.memory.is_exhausted() || is_short || held::lacks_room(budgets.memory) {
             room().max(SHORT_READ_BYTES)

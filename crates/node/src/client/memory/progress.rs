@@ -3,6 +3,9 @@
 
 use leveret_engine::Timestamp;
 
+/// How long an upload may take before it is slow, in milliseconds.
+pub(super) const SLOW_MS: u64 = 1000;
+
 /// How long an upload may be silent while it keeps others waiting, in milliseconds.
 const SILENT_MS_MAX: u64 = 2000;
 
@@ -43,6 +46,10 @@ impl Progress {
 
     pub(super) fn silent_ms(&self) -> u64 {
         self.silent_ms
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.awaited_ms >= SLOW_MS
     }
 
     pub(super) fn is_stalled(&self) -> bool {

@@ -1,11 +1,10 @@
 //! Bounds the memory of incomplete messages that are too small for the budget's line.
 //!
-//! Their bytes count in the budget, but they wait for a *slot* of [`UNCOUNTED_BYTES_MAX`] in a line
-//! of their own, so never behind large messages. Without a free slot all reads are [`FREE_BYTES`]
-//! long, so a smaller message needs none, and a connection gives its slot back when its message is
-//! complete. A message that turns out to be large keeps its slot until it has room in the budget.
-
-use std::sync::Arc;
+//! Their bytes count in the budget. One that is slow, or finds too many bytes of others, waits for
+//! a *slot* of [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. Without
+//! room all reads are [`FREE_BYTES`] long, so a smaller message needs none, and a connection gives
+//! its slot back when its message is complete. A message that turns out to be large keeps its slot
+//! until it has room in the budget.
 
 use leveret_engine::Timestamp;
 use leveret_frontend::memory::{
@@ -13,41 +12,39 @@ use leveret_frontend::memory::{
 };
 
 use super::progress::Progress;
-use super::{MemoryError, Reader};
+use super::{Budgets, MemoryError, Reader};
 
-/// The incomplete input from which a connection needs a slot, in bytes.
+/// The incomplete input from which a connection may need a slot, in bytes.
 pub(super) const FREE_BYTES: usize = 2 * 1024;
 
-/// The slot that a connection holds or waits for.
+/// The divisor of the memory budget that gives the incomplete small messages beyond which prompt
+/// ones need a slot too. It is more than all slots, so slow ones leave room for those.
+const PROMPT_SHARE: usize = 2;
+
+/// Returns whether every incomplete message needs a slot.
+#[inline]
+pub(super) fn is_crowded(memory: &MemoryBudget) -> bool {
+    memory.exceeds_share(MemoryUse::SmallUploads, PROMPT_SHARE)
+}
+
+/// A connection's need of a slot.
+#[derive(Default)]
 pub(super) struct Slot {
-    reservation: Reservation,
+    /// The slot that it holds or waits for.
+    reservation: Option<Reservation>,
     progress: Progress,
-    /// Whether it counts for its vhost, so that other vhosts can pass.
-    is_assigned: bool,
 }
 
 impl Slot {
-    /// Returns whether this much incomplete input needs a slot. More has a reservation.
+    /// Returns whether this much incomplete input may need a slot. More has a reservation.
     #[inline]
     pub(super) fn is_needed(received: usize) -> bool {
         (FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&received)
     }
 
-    pub(super) fn new(slots: &Arc<MemoryBudget>) -> Self {
-        Self {
-            reservation: slots.reservation(MemoryUse::Uploads, None),
-            progress: Progress::default(),
-            is_assigned: false,
-        }
-    }
-
     /// Records the size after input.
     pub(super) fn note_size(&mut self, received: usize, now: Timestamp) {
         self.progress.note_size(received, now);
-        if received >= 2 * FREE_BYTES {
-            // It was read while slots were free, or under a reservation for a large message.
-            self.reservation.cover(UNCOUNTED_BYTES_MAX);
-        }
     }
 
     /// Records that the incomplete input belongs to a new message.
@@ -56,11 +53,11 @@ impl Slot {
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.reservation.bytes() > 0
+        self.reservation.as_ref().is_some_and(|it| it.bytes() > 0)
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.reservation.is_waiting()
+        self.reservation.as_ref().is_some_and(Reservation::is_waiting)
     }
 
     /// Returns when a silent client must be looked at again.
@@ -68,28 +65,45 @@ impl Slot {
         self.progress.deadline()
     }
 
-    /// Takes the slot before the next read, and checks that a stalled holder keeps nobody waiting.
+    /// Takes the slot without waiting, for the start of a large message that has been read already.
+    pub(super) fn cover(&mut self, budgets: Budgets<'_>, vhost: &str) {
+        self.reservation(budgets, vhost).cover(UNCOUNTED_BYTES_MAX);
+    }
+
+    /// Takes the slot if the next read needs it, and checks that a stalled holder keeps nobody
+    /// waiting.
     pub(super) fn reserve(
         &mut self,
-        slots: &MemoryBudget,
+        budgets: Budgets<'_>,
         reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
         self.progress.end_wait(reader.now);
         if !reader.wants_read {
-            if self.is_waiting() {
-                self.reservation.shrink_to(self.reservation.bytes());
+            if let Some(reservation) = self.reservation.as_mut().filter(|it| it.is_waiting()) {
+                reservation.shrink_to(reservation.bytes());
             }
             return Ok(());
         }
-        if self.progress.is_stalled() && slots.has_waiters() {
+        if self.is_held() && self.progress.is_stalled() && budgets.slots.has_waiters() {
             return Err(MemoryError::UploadStalled);
         }
-        if !std::mem::replace(&mut self.is_assigned, true) {
-            self.reservation.assign(Holder::Vhost(reader.vhost));
-        }
-        if self.reservation.grow_to(UNCOUNTED_BYTES_MAX, reader.waker) == Admission::Granted {
+        let needs_slot =
+            self.reservation.is_some() || self.progress.is_slow() || is_crowded(budgets.memory);
+        if !needs_slot || self.ask(budgets, reader) == Admission::Granted {
             self.progress.begin_wait(reader.now);
         }
         Ok(())
+    }
+
+    fn ask(&mut self, budgets: Budgets<'_>, reader: Reader<'_>) -> Admission {
+        self.reservation(budgets, reader.vhost).grow_to(UNCOUNTED_BYTES_MAX, reader.waker)
+    }
+
+    fn reservation(&mut self, budgets: Budgets<'_>, vhost: &str) -> &mut Reservation {
+        self.reservation.get_or_insert_with(|| {
+            let mut reservation = budgets.slots.reservation(MemoryUse::Uploads, None);
+            reservation.assign(Holder::Vhost(vhost));
+            reservation
+        })
     }
 }

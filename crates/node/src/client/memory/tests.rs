@@ -253,11 +253,50 @@ fn clients_of_one_slot<const N: usize>() -> [Client; N] {
     std::array::from_fn(|_| Client::with_slots(&budget, &slots))
 }
 
+/// Makes prompt uploads need a slot too, until the result is dropped.
+fn crowd(budget: &Arc<MemoryBudget>) -> Charge {
+    budget.charge(MemoryUse::SmallUploads, budget.limits().total / 2)
+}
+
 #[test]
-fn small_upload_waits_for_a_slot_and_a_tiny_one_needs_none() {
+fn prompt_upload_passes_the_slow_ones_that_hold_all_slots() {
+    let [mut holder, mut waiting, mut prompt] = clients_of_one_slot();
+    for (ms, may_read) in [(0, true), (999, true), (1000, false)] {
+        assert_eq!(holder.upload(3000 + ms, 31_000, ms as u64), Ok(true));
+        assert_eq!(waiting.upload(3000 + ms, 31_000, ms as u64), Ok(may_read));
+    }
+    for received in [slot::FREE_BYTES, UNCOUNTED_BYTES_MAX, UNCOUNTED_BYTES_MAX + 1] {
+        assert_eq!(prompt.upload(received, 0, 1000), Ok(true));
+    }
+    assert_eq!(prompt.budget.used_for(MemoryUse::SmallUploads), 2 * 4000);
+    assert_eq!(holder.upload(0, 0, 1001), Ok(true));
+    assert_eq!(waiting.upload(4000, 31_000, 1001), Ok(true));
+}
+
+#[test]
+fn prompt_uploads_of_unknown_size_are_bounded_while_they_wait_for_room() {
+    let [first] = clients_of_one_slot();
+    let mut others = clients::<2>(&first.budget);
+    assert_eq!(others.each_mut().map(|other| other.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
+    let mut uploads = [(); 1000].map(|()| Client::with_slots(&first.budget, &first.slots));
+    let mut n_grown = 0;
+    for client in &mut uploads {
+        if client.upload(slot::FREE_BYTES, 0, 0) == Ok(true) {
+            assert_eq!(client.upload(40 * 1024, 0, 0), Ok(false));
+            n_grown += 1;
+        }
+    }
+    // Half of the budget, and the slot.
+    assert_eq!(n_grown, 128 + 1);
+}
+
+#[test]
+fn small_upload_in_a_crowd_waits_for_a_slot_and_a_tiny_one_needs_none() {
     let [mut holder, mut waiting, mut tiny] = clients_of_one_slot();
-    assert_eq!(holder.upload(30_000, 31_000, 0), Ok(true));
     assert_eq!(tiny.read_limit(), usize::MAX);
+    let _crowd = crowd(&tiny.budget);
+    assert_eq!(holder.upload(30_000, 31_000, 0), Ok(true));
+    assert_eq!(tiny.read_limit(), slot::FREE_BYTES);
     assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
     assert_eq!(tiny.upload(slot::FREE_BYTES - 1, slot::FREE_BYTES, 0), Ok(true));
     assert_eq!([waiting.read_limit(), tiny.read_limit()], [0, slot::FREE_BYTES]);
@@ -270,6 +309,7 @@ fn upload_of_unknown_size_keeps_its_slot_until_it_has_room() {
     let [mut grown, mut next] = clients_of_one_slot();
     let mut others = clients::<2>(&grown.budget);
     assert_eq!(others.each_mut().map(|other| other.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
+    let _crowd = crowd(&grown.budget);
     assert_eq!(grown.upload(slot::FREE_BYTES, 0, 0), Ok(true));
     assert_eq!(grown.upload(UNCOUNTED_BYTES_MAX + 1, 0, 0), Ok(false));
     assert_eq!(next.upload(slot::FREE_BYTES, 0, 0), Ok(false));
@@ -282,6 +322,7 @@ fn upload_of_unknown_size_keeps_its_slot_until_it_has_room() {
 fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
     for size in [31_000, MIB] {
         let [mut holder, mut second, mut third] = clients_of_one_slot();
+        let _crowd = crowd(&holder.budget);
         assert_eq!(holder.upload(30_000, size, 0), Ok(true));
         assert_eq!(holder.upload(30_000, size, 60_000), Ok(true));
         assert_eq!(second.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
@@ -300,6 +341,7 @@ fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
 fn holder_of_a_slot_is_closed_only_without_progress() {
     for (bytes_per_second, closed_at) in [(20, Some(5)), (100, None)] {
         let [mut holder, mut waiting] = clients_of_one_slot();
+        let _crowd = crowd(&holder.budget);
         assert_eq!(holder.upload(10_000, 31_000, 0), Ok(true));
         assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
         let mut upload =
@@ -313,6 +355,7 @@ fn another_vhost_passes_the_one_that_holds_all_slots() {
     let budget = budget();
     let slots = Arc::new(MemoryBudget::default());
     slots.set_limits(MemoryLimits::new(MIB, MIB));
+    let _crowd = crowd(&budget);
     let mut slow = [(); 100].map(|()| Client::with_slots(&budget, &slots));
     let may_read = slow.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
     assert_eq!(may_read[33..], [Ok(false); 67]);

@@ -9,7 +9,7 @@ use leveret_frontend::memory::{
 };
 
 use super::MemoryError;
-use super::progress::Progress;
+use super::progress::{Progress, SLOW_MS};
 
 /// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
 const STEP_BYTES: usize = 128 * 1024;
@@ -17,10 +17,6 @@ const STEP_BYTES: usize = 128 * 1024;
 /// The most bytes that a message of unknown size reserves at once, from its third step on. With
 /// small steps, many such messages would advance together until none could finish.
 const LARGE_STEP_BYTES: usize = 16 << 20;
-
-/// How long an upload may take before it is slow, in milliseconds. A slow one reserves one step at
-/// a time, and nothing while it has been silent for as long.
-const SLOW_MS: u64 = 1000;
 
 /// The time after which the rate of an upload tells whether it will be slow, in milliseconds.
 const RATE_KNOWN_MS: u64 = 200;
@@ -170,11 +166,12 @@ impl Upload {
         is_large.then_some(self.received() + large_step)
     }
 
-    /// Returns whether it has taken [`SLOW_MS`], or will at its rate so far.
+    /// Returns whether it has taken [`SLOW_MS`], or will at its rate so far. A slow upload reserves
+    /// one step at a time, and nothing while it has been silent for as long.
     fn is_slow(&self) -> bool {
         let awaited_ms = self.progress.awaited_ms();
         let due = self.announced as u64 / SLOW_MS * awaited_ms.min(SLOW_MS);
-        awaited_ms >= SLOW_MS || awaited_ms >= RATE_KNOWN_MS && (self.received() as u64) < due
+        self.progress.is_slow() || awaited_ms >= RATE_KNOWN_MS && (self.received() as u64) < due
     }
 
     pub(super) fn received(&self) -> usize {
