@@ -382,7 +382,7 @@ impl MemoryBudget {
         self.must_wake.store(line.waiters().next().is_some(), Ordering::SeqCst);
         let usage = self.usage();
         self.lacks_room.store(line.in_line(usage).next().is_some(), Ordering::Relaxed);
-        let waker = line.admissible(usage);
+        let waker = line.find_due(usage);
         drop(line);
         if let Some(waker) = waker {
             waker.wake();
@@ -495,6 +495,11 @@ impl Reservation {
             is_read: self.charge.purpose == MemoryUse::Reads,
             waker: waker.clone(),
         };
+        if self.is_waiting
+            && budget.line.lock().is_still_waiting(self.ticket, &waiter, budget.usage())
+        {
+            return Admission::Waiting;
+        }
         budget.change_line(|line| {
             let admission = line.request(self.ticket, waiter, budget.usage());
             self.is_waiting = admission == Admission::Waiting;

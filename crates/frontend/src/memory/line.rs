@@ -49,6 +49,12 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
+    fn is_like(&self, other: &Self) -> bool {
+        (self.held, self.more) == (other.held, other.more)
+            && self.account == other.account
+            && self.waker.will_wake(&other.waker)
+    }
+
     /// Returns whether a client asks for a step of a message whose size is allowed. It is not
     /// refused for what others have received, which nothing but completed uploads can free.
     fn is_within_one_message(&self, usage: Usage) -> bool {
@@ -107,6 +113,8 @@ impl Usage {
 pub(super) struct Line {
     last_ticket: Ticket,
     waiting: BTreeMap<Ticket, Waiter>,
+    /// The waiter that would get an answer, as of the last change.
+    due: Option<Ticket>,
     /// The reservation that has the overdraft.
     overdrawn: Option<Ticket>,
     /// Its bytes, or a little less; 0 for a read.
@@ -157,8 +165,21 @@ impl Line {
         admission
     }
 
-    /// Returns the waker of a waiter that would get an answer now.
-    pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
+    /// Returns whether a request repeats one that still has to wait. A connection repeats its
+    /// request whenever input arrives, and finding out who may pass takes a look at every waiter.
+    pub(super) fn is_still_waiting(&self, ticket: Ticket, request: &Waiter, usage: Usage) -> bool {
+        self.due != Some(ticket)
+            && self.waiting.get(&ticket).is_some_and(|waiter| waiter.is_like(request))
+            && self.decide(ticket, usage) == Admission::Waiting
+    }
+
+    /// Finds the waiter that would get an answer now, and returns its waker.
+    pub(super) fn find_due(&mut self, usage: Usage) -> Option<Waker> {
+        self.due = self.admissible(usage);
+        self.due.map(|ticket| self.waiting[&ticket].waker.clone())
+    }
+
+    fn admissible(&self, usage: Usage) -> Option<Ticket> {
         if self.waiting.is_empty() {
             return None;
         }
@@ -168,8 +189,7 @@ impl Line {
         };
         let candidates = [self.overdrawn, self.read, first].into_iter().flatten();
         let decided = candidates.chain(self.turns.iter().copied()).find(is_decided);
-        let ticket = decided.or_else(|| self.passing(usage))?;
-        Some(self.waiting[&ticket].waker.clone())
+        decided.or_else(|| self.passing(usage))
     }
 
     /// Takes a reservation of `bytes` out of the line. It keeps the overdraft while that is in use,

@@ -68,6 +68,18 @@ fn reservations_wait_in_order_until_messages_leave_memory() {
 }
 
 #[test]
+fn repeated_request_does_not_review_the_line() {
+    let budget = budget();
+    let bodies = budget.charge(MemoryUse::Messages, 1200 * KIB);
+    let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
+    assert_eq!([first.ask(400), second.ask(10)], [Waiting, Waiting]);
+    drop(bodies);
+    assert!(first.is_woken());
+    assert_eq!((second.ask(10), first.is_woken()), (Waiting, false));
+    assert_eq!((second.ask(20), first.is_woken()), (Waiting, true));
+}
+
+#[test]
 fn small_messages_that_fill_the_budget_let_one_upload_pass_at_a_time() {
     for purpose in
         [MemoryUse::SmallUploads, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output]
