@@ -97,7 +97,7 @@ impl<'a> Frame<'a> {
     /// body. Returns `None` until the body has begun.
     #[must_use]
     pub fn peek(input: &'a [u8]) -> Option<(usize, &'a [u8])> {
-        let &[s0, s1, s2, s3, offset] = input.first_chunk()?;
+        let &[s0, s1, s2, s3, offset, ..] = input.first_chunk::<FRAME_HEADER_BYTES>()?;
         let size = u32::from_be_bytes([s0, s1, s2, s3]);
         Some((size as usize, input.get(usize::from(offset) * 4..)?))
     }

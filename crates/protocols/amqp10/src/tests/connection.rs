@@ -181,6 +181,16 @@ fn large_close_in_pieces_ends_the_wait_with_its_last_byte() {
 }
 
 #[test]
+fn closing_connection_waits_for_a_whole_frame_header() {
+    let mut world = with_queue("quorum", &[]);
+    world.node.post(ID, Event::forced_close("stop"));
+    for n_unread in [1, 2, 3, 4, 5, 6, 7, 0] {
+        world.send([0]);
+        assert_eq!((world.n_unread(), world.connection.is_closed()), (n_unread, false));
+    }
+}
+
+#[test]
 fn close_by_either_side_requeues_and_is_answered() {
     for is_forced in [false, true] {
         let mut world = with_queue("quorum", &[]);
