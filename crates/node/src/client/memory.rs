@@ -135,29 +135,19 @@ impl ConnectionMemory {
         self.unparsed = unparsed;
         let received = input.buffered + unparsed;
         if Upload::is_needed(input, unparsed) {
+            self.small_upload = None;
             let new = || Box::new(Upload::new(budgets.memory, connection));
             self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
-        }
-        if self.upload.is_none() || self.has_outgrown_without_slot(received) {
             let new = || budgets.memory.charge(MemoryUse::SmallUploads, 0);
             self.small_upload.get_or_insert_with(new).resize(received);
-        } else {
-            self.small_upload = None;
         }
         if Slot::is_needed(received) {
             self.slot.get_or_insert_default().note_size(received, now);
         } else if received < slot::FREE_BYTES {
             self.slot = None;
         }
-    }
-
-    /// Returns whether a message has become large without taking a slot. It then counts as small
-    /// too until it has room, or any number of them could wait.
-    #[inline]
-    fn has_outgrown_without_slot(&self, received: usize) -> bool {
-        received > UNCOUNTED_BYTES_MAX && self.slot.as_ref().is_some_and(|slot| !slot.is_held())
     }
 
     /// Records the complete input that the protocol keeps until it gets an answer.
@@ -212,7 +202,6 @@ impl ConnectionMemory {
             // What has outgrown its slot keeps that until it has room, or any number could wait.
             if upload.room() > 0 && !Slot::is_needed(upload.received()) {
                 self.slot = None;
-                self.small_upload = None;
             }
             if let Some(slot) = &mut self.slot {
                 if (2 * slot::FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&upload.received()) {

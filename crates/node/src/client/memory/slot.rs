@@ -1,7 +1,7 @@
 //! Bounds the memory of incomplete messages that are too small for the budget's line.
 //!
-//! Their bytes count in the budget. One that is slow, or finds too many bytes of others, waits for
-//! a *slot* of [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. Without
+//! Their bytes count in the budget. One that is slow, or arrives while memory is short, waits for a
+//! *slot* of [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. Without
 //! room all reads are [`FREE_BYTES`] long, so a smaller message needs none, and a connection gives
 //! its slot back when its message is complete. A message that turns out to be large keeps its slot
 //! until it has room in the budget.
@@ -18,10 +18,13 @@ use super::{Budgets, MemoryError, Reader};
 pub(super) const FREE_BYTES: usize = 2 * 1024;
 
 /// The divisor of the memory budget that gives the incomplete small messages beyond which prompt
-/// ones need a slot too. It is more than all slots, so slow ones leave room for those.
+/// ones need a slot too. It is more than all slots can hold.
 const PROMPT_SHARE: usize = 2;
 
-/// Returns whether every incomplete message needs a slot.
+/// How often a prompt message that waits checks whether it still needs a slot, in milliseconds.
+const RECHECK_MS: u64 = 1000;
+
+/// Returns whether incomplete small messages take all the room that they have without slots.
 #[inline]
 pub(super) fn is_crowded(memory: &MemoryBudget) -> bool {
     memory.exceeds_share(MemoryUse::SmallUploads, PROMPT_SHARE)
@@ -33,6 +36,7 @@ pub(super) struct Slot {
     /// The slot that it holds or waits for.
     reservation: Option<Reservation>,
     progress: Progress,
+    recheck_at: Option<Timestamp>,
 }
 
 impl Slot {
@@ -60,9 +64,9 @@ impl Slot {
         self.reservation.as_ref().is_some_and(Reservation::is_waiting)
     }
 
-    /// Returns when a silent client must be looked at again.
+    /// Returns when [`Self::reserve`] is due, although the client sends nothing.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.progress.deadline()
+        self.progress.deadline().or(self.recheck_at)
     }
 
     /// Takes the slot without waiting, for the start of a large message that has been read already.
@@ -78,25 +82,33 @@ impl Slot {
         reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
         self.progress.end_wait(reader.now);
+        self.recheck_at = None;
         if !reader.wants_read {
-            if let Some(reservation) = self.reservation.as_mut().filter(|it| it.is_waiting()) {
-                reservation.shrink_to(reservation.bytes());
-            }
+            self.stop_waiting();
             return Ok(());
         }
         if self.is_held() && self.progress.is_stalled() && budgets.slots.has_waiters() {
             return Err(MemoryError::UploadStalled);
         }
-        let needs_slot =
-            self.reservation.is_some() || self.progress.is_slow() || is_crowded(budgets.memory);
-        if !needs_slot || self.ask(budgets, reader) == Admission::Granted {
-            self.progress.begin_wait(reader.now);
+        let is_slow = self.progress.is_slow();
+        // Any message may turn out to be large, and only slots bound how many of those wait.
+        if is_slow || is_crowded(budgets.memory) || budgets.memory.is_exhausted() {
+            let reservation = self.reservation(budgets, reader.vhost);
+            if reservation.grow_to(UNCOUNTED_BYTES_MAX, reader.waker) != Admission::Granted {
+                self.recheck_at = (!is_slow).then(|| reader.now.plus(RECHECK_MS));
+                return Ok(());
+            }
         }
+        self.stop_waiting();
+        self.progress.begin_wait(reader.now);
         Ok(())
     }
 
-    fn ask(&mut self, budgets: Budgets<'_>, reader: Reader<'_>) -> Admission {
-        self.reservation(budgets, reader.vhost).grow_to(UNCOUNTED_BYTES_MAX, reader.waker)
+    /// Leaves the line, but keeps its place for the next request.
+    fn stop_waiting(&mut self) {
+        if let Some(reservation) = self.reservation.as_mut().filter(|it| it.is_waiting()) {
+            reservation.shrink_to(reservation.bytes());
+        }
     }
 
     fn reservation(&mut self, budgets: Budgets<'_>, vhost: &str) -> &mut Reservation {

@@ -274,20 +274,31 @@ fn prompt_upload_passes_the_slow_ones_that_hold_all_slots() {
 }
 
 #[test]
-fn prompt_uploads_of_unknown_size_are_bounded_while_they_wait_for_room() {
+fn prompt_upload_needs_a_slot_only_while_the_budget_is_exhausted() {
+    let [mut holder, mut prompt] = clients_of_one_slot();
+    let mut large = clients::<3>(&holder.budget);
+    let may_read = large.each_mut().map(|client| client.upload(0, 8 * MIB, 0));
+    assert_eq!(may_read, [Ok(true), Ok(true), Ok(false)]);
+    assert_eq!(holder.upload(slot::FREE_BYTES, 0, 0), Ok(true));
+    assert_eq!(prompt.upload(slot::FREE_BYTES, 0, 0), Ok(false));
+    drop(large);
+    assert_eq!(prompt.memory.next_deadline(), Some(Timestamp(1000)));
+    assert_eq!(prompt.upload(slot::FREE_BYTES, 0, 1000), Ok(true));
+    assert!(!prompt.slots.has_waiters());
+}
+
+#[test]
+fn prompt_uploads_that_turn_out_huge_are_bounded() {
     let [first] = clients_of_one_slot();
-    let mut others = clients::<2>(&first.budget);
-    assert_eq!(others.each_mut().map(|other| other.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
+    first.budget.set_limits(MemoryLimits { huge: MIB, ..first.budget.limits() });
     let mut uploads = [(); 1000].map(|()| Client::with_slots(&first.budget, &first.slots));
-    let mut n_grown = 0;
     for client in &mut uploads {
         if client.upload(slot::FREE_BYTES, 0, 0) == Ok(true) {
-            assert_eq!(client.upload(40 * 1024, 0, 0), Ok(false));
-            n_grown += 1;
+            assert_eq!(client.upload(30_000, 2 * MIB, 0), Ok(false));
         }
     }
-    // Half of the budget, and the slot.
-    assert_eq!(n_grown, 128 + 1);
+    assert!(first.budget.used_for(MemoryUse::Uploads) < 10 * MIB + 30_000);
+    assert!(first.slots.has_waiters());
 }
 
 #[test]
