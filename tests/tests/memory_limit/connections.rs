@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use leveret_tests::codec::amqp::{AMQPClass, basic};
 use leveret_tests::codec::put_method;
-use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address, pause};
+use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address, pause, tool_ok};
 
 use super::nodes::Nodes;
+use super::wire::Protocol;
 use super::{MIB, SMALL_LIMIT, bind_widely};
 
 const STOMP_CONNECT: &[u8] = b"CONNECT\naccept-version:1.2\nhost:/\n\n\0";
@@ -186,6 +187,26 @@ fn uploads_that_are_closed_for_stalling_keep_no_input() {
     first.send_bytes(&padded(b"", 20_001));
     assert_eq!(first.closed().code, 506);
     first.expect_end();
+}
+
+#[test]
+fn amqp10_client_that_is_closed_within_a_frame_learns_the_reason() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let mut publisher = Protocol::Amqp10.connect(nodes.first(), "amq.fanout");
+    let bytes = publisher.encode(&[vec![0; 20_000]]);
+    let await_input = |what, is_held: bool| {
+        eventually(what, TIMEOUT, || {
+            let held = &nodes.http().get("/api/nodes")[0]["leveret_memory_budget"]["uploads_bytes"];
+            ((held.as_u64() > Some(0)) == is_held).then_some(())
+        });
+    };
+    publisher.write(&bytes[..10_000]).unwrap();
+    await_input("the broker holds the start of the frame", true);
+    tool_ok("ctl", &nodes.brokers()[0].data_dir(), &["close_all_connections", "maintenance"]);
+    await_input("the broker drops it", false);
+    publisher.write(&bytes[10_000..]).unwrap();
+    let reason = publisher.await_confirms().unwrap_err();
+    assert!(reason.contains("maintenance"), "{reason}");
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
-use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, eventually, exchange, pause, queue, tx};
+use leveret_tests::{
+    Client, Folder, Outgoing, TIMEOUT, arguments, eventually, exchange, pause, queue, tx,
+};
 use serde_json::json;
 
 use super::nodes::Nodes;
@@ -82,6 +84,38 @@ fn replay_of_a_recent_history_is_copied_in_steps() {
     let destination = "amq.fanout".into();
     client.send(1, exchange::Bind { source: "h".into(), destination, ..exchange::Bind::default() });
     await_messages(&nodes, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn replay_at_a_start_does_not_wait_for_consumers() {
+    const N_MESSAGES: u32 = 60;
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    bind_widely(&nodes, N_QUEUES);
+    let arguments = json!({"x-recent-history-length": N_MESSAGES});
+    let history = json!({"type": "x-recent-history", "durable": true, "arguments": arguments});
+    assert_eq!(nodes.http().request("PUT", "/api/exchanges/%2f/h", &history.to_string()).0, 201);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    (0..N_MESSAGES).for_each(|_| client.publish_confirmed(1, &message_with(5000, "h", "")));
+    client.close();
+
+    let folder = Folder::new("definitions");
+    let file = folder.path().join("definitions.json");
+    let binding = json!({
+        "vhost": "/",
+        "source": "h",
+        "destination": "amq.fanout",
+        "destination_type": "exchange",
+        "routing_key": "",
+    });
+    std::fs::write(&file, json!({"bindings": [binding]}).to_string()).unwrap();
+    let nodes = nodes.restart_with(&[
+        ("LEVERET_DEFINITIONS_LOAD", file.display().to_string()),
+        ("LEVERET_RESOURCES_VM_MEMORY_HIGH_WATERMARK", "0".to_owned()),
+    ]);
+    nodes.await_alarm(true);
+    await_messages(&nodes, N_MESSAGES);
     nodes.check_peaks();
 }
 

@@ -64,9 +64,7 @@ impl Nodes {
         let addresses: Vec<_> = (0..n_nodes).map(|_| [(); 3].map(|()| free_address())).collect();
         let processes = if n_nodes == 1 {
             let folder = Folder::new("memory-limit");
-            let add =
-                |options: Options, (key, text): &(&'static str, String)| options.set(key, text);
-            let broker = folder.broker(further.iter().fold(options(limit, addresses[0]), add))?;
+            let broker = folder.broker(options(limit, addresses[0], further))?;
             Processes::Standalone(Box::new(broker), folder)
         } else {
             let start = |(number, own): (u32, &[SocketAddr; 3])| {
@@ -85,13 +83,18 @@ impl Nodes {
 
     /// Stops a standalone broker and starts it again. The new peak includes the recovery.
     pub(super) fn restart(self) -> Self {
+        self.restart_with(&[])
+    }
+
+    /// Like [`Self::restart`], with further environment variables.
+    pub(super) fn restart_with(self, further: &[(&'static str, String)]) -> Self {
         let Self { processes, limit, .. } = self;
         let Processes::Standalone(old, folder) = processes else { panic!("this is a cluster") };
         old.signal(Signal::TERM);
         let ended = old.wait();
         assert!(ended.0.success(), "{ended:?}");
         let [mqtt, stomp, stream] = [(); 3].map(|()| free_address());
-        let options = options(limit, [mqtt, stomp, stream]);
+        let options = options(limit, [mqtt, stomp, stream], further);
         let broker = Broker::begin(&Options { data_dir: Some(folder.data()), ..options });
         // A process that has only just been spawned may still report its parent's memory.
         pause(SAMPLE_INTERVAL);
@@ -186,9 +189,13 @@ impl Processes {
     }
 }
 
-fn options(limit: usize, addresses: [SocketAddr; 3]) -> Options {
-    let environment = settings(limit, addresses).map(|(key, text)| (key, text.into()));
-    Options { environment: environment.into(), ..Options::default() }
+fn options(
+    limit: usize,
+    addresses: [SocketAddr; 3],
+    further: &[(&'static str, String)],
+) -> Options {
+    let all = [&settings(limit, addresses), further].concat();
+    all.iter().fold(Options::default(), |options, (key, text)| options.set(key, text))
 }
 
 fn settings(limit: usize, [mqtt, stomp, stream]: [SocketAddr; 3]) -> [(&'static str, String); 6] {
