@@ -284,8 +284,9 @@ impl NodeState {
         const UPLOAD_SLOTS_SHARE: usize = 4;
         self.environment.memory.set_limits(limits);
         let slot_bytes = limits.total / UPLOAD_SLOTS_SHARE;
-        // The overdraft gives the room in which other vhosts pass the one that holds the slots.
-        self.upload_slots.set_limits(MemoryLimits::new(slot_bytes, slot_bytes));
+        // A bound on the overdraft would keep other vhosts from passing the one that holds the
+        // slots, whose large messages take them beyond the limit. Their shares bound those vhosts.
+        self.upload_slots.set_limits(MemoryLimits { total: slot_bytes, ..MemoryLimits::NONE });
     }
 
     /// Returns where the drivers of sessions may keep output that clients do not read.

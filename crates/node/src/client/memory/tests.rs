@@ -5,6 +5,7 @@ use std::task::Waker;
 use leveret_frontend::memory::{MemoryLimits, UNCOUNTED_BYTES_MAX};
 
 use super::*;
+use crate::testing::amqp::Standalone;
 
 const MIB: usize = 1 << 20;
 
@@ -363,13 +364,21 @@ fn holder_of_a_slot_is_closed_only_without_progress() {
 
 #[test]
 fn another_vhost_passes_the_one_that_holds_all_slots() {
-    let budget = budget();
-    let slots = Arc::new(MemoryBudget::default());
-    slots.set_limits(MemoryLimits::new(MIB, MIB));
-    let _crowd = crowd(&budget);
-    let mut slow = [(); 100].map(|()| Client::with_slots(&budget, &slots));
-    let may_read = slow.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
-    assert_eq!(may_read[33..], [Ok(false); 67]);
-    let mut other = Client { vhost: "other", ..Client::with_slots(&budget, &slots) };
-    assert_eq!(other.upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
+    for size in [31_000, 120_000] {
+        let node = Standalone::new();
+        let state = node.node.state();
+        state.set_memory_limits(MemoryLimits::new(4 * MIB, 8 * MIB));
+        let client =
+            |vhost| Client { vhost, ..Client::with_slots(state.memory(), state.upload_slots()) };
+        let _crowd = crowd(state.memory());
+        // Large messages take slots beyond the limit.
+        let mut slow = [(); 100].map(|()| client("/"));
+        assert!(slow.iter_mut().all(|client| client.upload(20_000, size, 0).is_ok()));
+        let mut others = [(); 100].map(|()| client("other"));
+        let may_read = others.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
+        assert_eq!(may_read[..24], [Ok(true); 24]);
+        assert_eq!(may_read[24..], [Ok(false); 76]);
+        assert_eq!(client("/").upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
+        assert_eq!(client("third").upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
+    }
 }
