@@ -15,7 +15,6 @@ use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::Output;
 use leveret_frontend::memory::{
     Admission, Charge, CloseReason, Holder, IncompleteInput, MemoryBudget, MemoryUse, Reservation,
-    UNCOUNTED_BYTES_MAX,
 };
 
 use self::held::HeldInput;
@@ -204,9 +203,7 @@ impl ConnectionMemory {
                 self.slot = None;
             }
             if let Some(slot) = &mut self.slot {
-                if (2 * slot::FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&upload.received()) {
-                    slot.cover(budgets, reader.vhost);
-                }
+                slot.cover(budgets, upload.received(), reader.vhost);
                 // A large message that has its room must not wait a second time.
                 reader.wants_read &= slot.is_held() && !upload.is_waiting();
             }

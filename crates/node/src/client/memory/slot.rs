@@ -69,9 +69,12 @@ impl Slot {
         self.progress.deadline().or(self.recheck_at)
     }
 
-    /// Takes the slot without waiting, for the start of a large message that has been read already.
-    pub(super) fn cover(&mut self, budgets: Budgets<'_>, vhost: &str) {
-        self.reservation(budgets, vhost).cover(UNCOUNTED_BYTES_MAX);
+    /// Takes the slot without waiting if more of a large message has arrived than short reads
+    /// bring, which its reservation allows.
+    pub(super) fn cover(&mut self, budgets: Budgets<'_>, received: usize, vhost: &str) {
+        if (2 * FREE_BYTES..=UNCOUNTED_BYTES_MAX).contains(&received) {
+            self.reservation(budgets, vhost).cover(UNCOUNTED_BYTES_MAX);
+        }
     }
 
     /// Takes the slot if the next read needs it, and checks that a stalled holder keeps nobody
