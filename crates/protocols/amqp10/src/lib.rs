@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
 //! | `handshake` | the protocol headers, SASL and `open` |
+//! | `close_search` | finds the client's `close` after the broker's |
 //! | `late_login` | the login by a Service Bus token, which follows `open` |
 //! | `key_login` | the login by a Service Bus key as a password |
 //! | `responder` | the requests of Service Bus |
