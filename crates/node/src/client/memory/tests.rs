@@ -264,6 +264,7 @@ fn prompt_upload_passes_the_slow_ones_that_hold_all_slots() {
     let [mut holder, mut waiting, mut prompt] = clients_of_one_slot();
     for (ms, may_read) in [(0, true), (999, true), (1000, false)] {
         assert_eq!(holder.upload(3000 + ms, 31_000, ms as u64), Ok(true));
+        assert_eq!(prompt.read_limit(), usize::MAX);
         assert_eq!(waiting.upload(3000 + ms, 31_000, ms as u64), Ok(may_read));
     }
     for received in [slot::FREE_BYTES, UNCOUNTED_BYTES_MAX, UNCOUNTED_BYTES_MAX + 1] {
@@ -364,6 +365,19 @@ fn holder_of_a_slot_is_closed_only_without_progress() {
 
 #[test]
 fn another_vhost_passes_the_one_that_holds_all_slots() {
+    let budget = budget();
+    let slots = Arc::new(MemoryBudget::default());
+    slots.set_limits(MemoryLimits::new(MIB, MIB));
+    let _crowd = crowd(&budget);
+    let mut slow = [(); 100].map(|()| Client::with_slots(&budget, &slots));
+    let may_read = slow.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
+    assert_eq!(may_read[33..], [Ok(false); 67]);
+    let mut other = Client { vhost: "other", ..Client::with_slots(&budget, &slots) };
+    assert_eq!(other.upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
+}
+
+#[test]
+fn another_vhost_passes_up_to_its_share_however_many_slots_are_taken() {
     for size in [31_000, 120_000] {
         let node = Standalone::new();
         let state = node.node.state();
