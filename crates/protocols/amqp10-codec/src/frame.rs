@@ -72,6 +72,17 @@ impl<'a> Frame<'a> {
     /// so an oversized frame is never buffered.
     #[inline]
     pub fn split(input: &'a [u8], frame_bytes_max: u32) -> Result<Option<(Self, usize)>> {
+        let start = Self::split_start(input, frame_bytes_max)?;
+        Ok(start.filter(|(_, size)| *size <= input.len()))
+    }
+
+    /// Like [`Self::split`], but returns the frame as soon as its body begins, with as much of that
+    /// as has arrived.
+    ///
+    /// # Errors
+    /// The same as those of [`Self::split`].
+    #[inline]
+    pub fn split_start(input: &'a [u8], frame_bytes_max: u32) -> Result<Option<(Self, usize)>> {
         let Some(&[s0, s1, s2, s3, offset, kind, c0, c1]) = input.first_chunk() else {
             return Ok(None);
         };
@@ -90,16 +101,8 @@ impl<'a> Frame<'a> {
             other => return Err(DecodeError::UnknownFrameType(other)),
         };
         let channel = u16::from_be_bytes([c0, c1]);
-        Ok(input.get(start..end).map(|body| (Self { kind, channel, body }, end)))
-    }
-
-    /// Returns the size of a frame that [`Self::split`] has found incomplete, and the start of its
-    /// body. Returns `None` until the body has begun.
-    #[must_use]
-    pub fn peek(input: &'a [u8]) -> Option<(usize, &'a [u8])> {
-        let &[s0, s1, s2, s3, offset, ..] = input.first_chunk::<FRAME_HEADER_BYTES>()?;
-        let size = u32::from_be_bytes([s0, s1, s2, s3]);
-        Some((size as usize, input.get(usize::from(offset) * 4..)?))
+        let body = input.get(start..end.min(input.len()));
+        Ok(body.map(|body| (Self { kind, channel, body }, end)))
     }
 }
 

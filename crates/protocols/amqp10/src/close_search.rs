@@ -17,15 +17,13 @@ impl CloseSearch {
         if self.skipper.is_skipping() {
             return self.skipper.resume(input);
         }
-        let (n_used, body) = match Frame::split(input, frame_max) {
-            Ok(Some((frame, len))) => (len, frame.body),
-            Ok(None) => match Frame::peek(input) {
-                Some((size, body)) => (self.skipper.begin(input, size), body),
-                None => return 0,
-            },
+        let (frame, size) = match Frame::split_start(input, frame_max) {
+            Ok(Some(start)) => start,
+            Ok(None) => return 0,
             Err(_) => return input.len(),
         };
-        self.is_close = n_used > 0 && descriptor_code(body) == Ok(Close::CODE);
+        let n_used = if size <= input.len() { size } else { self.skipper.begin(input, size) };
+        self.is_close = n_used > 0 && descriptor_code(frame.body) == Ok(Close::CODE);
         n_used
     }
 
