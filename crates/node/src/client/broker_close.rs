@@ -29,23 +29,13 @@ pub(super) struct BrokerClose {
 }
 
 impl BrokerClose {
-    /// Takes events that begin with a close, and returns those that the protocol gets now.
+    /// Keeps the closes among `events` for [`Self::release`].
     #[cold]
-    pub(super) fn screen(
-        &mut self,
-        mut events: Vec<Event>,
-        connection: &mut impl Protocol,
-        batches: &Batches,
-        state: &NodeState,
-        now: Timestamp,
-    ) -> Vec<Event> {
-        if !self.try_begin(connection, batches, state, now) {
-            self.held.extend(events.extract_if(.., |event| is_close(event)));
-        }
-        events
+    pub(super) fn hold(&mut self, events: &mut Vec<Event>) {
+        self.held.extend(events.extract_if(.., |event| is_close(event)));
     }
 
-    /// Returns the held closes, unless they must wait longer.
+    /// Returns the held closes, and begins the wait for the answer, unless they must wait longer.
     #[cold]
     pub(super) fn release(
         &mut self,
@@ -54,21 +44,10 @@ impl BrokerClose {
         state: &NodeState,
         now: Timestamp,
     ) -> Option<Vec<Event>> {
-        self.try_begin(connection, batches, state, now).then(|| std::mem::take(&mut self.held))
-    }
-
-    /// Returns whether a close takes effect now, and if so, begins the wait for the answer.
-    fn try_begin(
-        &mut self,
-        connection: &mut impl Protocol,
-        batches: &Batches,
-        state: &NodeState,
-        now: Timestamp,
-    ) -> bool {
         let is_copying = batches.is_copying();
         let is_unfinished = connection.has_buffered_input() || is_copying;
         if now < self.stalled_from && is_unfinished && state.is_current(now) {
-            return false;
+            return None;
         }
         if is_copying {
             // A shutdown must wait until the node has taken over the copies, because its steps can
@@ -79,7 +58,7 @@ impl BrokerClose {
         if is_copying || state.connections().is_shutting_down() && is_idle(connection) {
             self.silence_end = Some(now.plus(CLOSE_SILENCE_MS));
         }
-        true
+        Some(std::mem::take(&mut self.held))
     }
 
     /// Returns `true` once for a connection that is closing.

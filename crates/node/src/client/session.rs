@@ -300,20 +300,19 @@ impl<P: Protocol> ClientSession<P> {
             let close_at = events.iter().position(is_close);
             let from_close = close_at.map(|at| events.split_off(at));
             self.handle_events(events, now);
-            if let Some(events) = from_close {
-                let Self { close, connection, batches, services, .. } = self;
-                let due = close.screen(events, connection, batches, &services.state, now);
-                self.handle_events(due, now);
+            if let Some(mut events) = from_close {
+                self.close.hold(&mut events);
+                self.release_close(now);
+                if !events.is_empty() {
+                    self.handle_events(events, now);
+                }
             }
         }
         if let Some(channel) = self.local.waiting_close {
             self.continue_close(channel, now);
         }
-        if self.close.is_held()
-            && let Some(closes) =
-                self.close.release(&mut self.connection, &self.batches, &self.services.state, now)
-        {
-            self.handle_events(closes, now);
+        if self.close.is_held() {
+            self.release_close(now);
         }
         if !self.mail.errands.is_empty() {
             errands::run(std::mem::take(&mut self.mail.errands), self, now);
@@ -335,11 +334,19 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
-    /// Returns whether the unconsumed input must be passed again although nothing has arrived. That
-    /// is so once when a close begins, so that the protocol can drop an incomplete frame.
+    #[cold]
+    fn release_close(&mut self, now: Timestamp) {
+        let Self { close, connection, batches, services, .. } = self;
+        if let Some(closes) = close.release(connection, batches, &services.state, now) {
+            self.handle_events(closes, now);
+        }
+    }
+
+    /// Returns `true` once when a close has begun. The unconsumed input must then be passed again,
+    /// so that the protocol can drop an incomplete frame.
     #[doc(hidden)]
     #[inline]
-    pub fn wants_input_again(&mut self) -> bool {
+    pub fn take_close_notice(&mut self) -> bool {
         self.close.take_notice(&self.connection)
     }
 

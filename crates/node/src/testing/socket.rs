@@ -255,7 +255,7 @@ impl<P: Protocol> AnyTask for Task<P> {
             self.receive(buffers, now);
         }
         self.session.run(now, &Waker::from(Arc::clone(&self.is_woken)));
-        if !self.pending.is_empty() && self.session.wants_input_again() {
+        if !self.pending.is_empty() && self.session.take_close_notice() {
             self.needs_more = false;
         }
         self.session.note_idle(buffers.unread.is_empty() && self.pending.is_empty(), now);

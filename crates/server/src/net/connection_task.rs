@@ -324,7 +324,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             };
             self.update_span(span);
             self.session.run(now, cx.waker());
-            if !self.pending.is_empty() && self.session.wants_input_again() {
+            if !self.pending.is_empty() && self.session.take_close_notice() {
                 self.has_pending_frames = true;
             }
             self.update_span(span);
