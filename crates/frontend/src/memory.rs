@@ -36,9 +36,9 @@ pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX
 /// The purpose of charged memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryUse {
-    /// Large messages that are being received from clients.
+    /// The reservations of large messages that are being received from clients.
     Uploads,
-    /// What has arrived of all other incomplete messages, and other unparsed input.
+    /// The input that has arrived without such a reservation, and is incomplete or unparsed.
     SmallUploads,
     /// Large bodies wherever they are, and the frames that wait for a peer connection.
     Messages,
@@ -475,6 +475,12 @@ impl Reservation {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.charge.bytes
+    }
+
+    /// Returns all bytes of its holder.
+    #[must_use]
+    pub fn holder_bytes(&self) -> usize {
+        self.charge.holder_bytes()
     }
 
     /// Asks for `bytes` in all. While it has to wait, `waker` is woken when to ask again.

@@ -284,8 +284,8 @@ impl NodeState {
         const UPLOAD_SLOTS_SHARE: usize = 4;
         self.environment.memory.set_limits(limits);
         let slot_bytes = limits.total / UPLOAD_SLOTS_SHARE;
-        // A bound on the overdraft would keep other vhosts from passing the one that holds the
-        // slots, whose large messages take them beyond the limit. Their shares bound those vhosts.
+        // A bound on the overdraft would also bound the vhosts that pass the one that holds the
+        // slots, below their shares.
         self.upload_slots.set_limits(MemoryLimits { total: slot_bytes, ..MemoryLimits::NONE });
     }
 

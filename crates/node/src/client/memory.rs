@@ -95,10 +95,12 @@ impl<'a> Budgets<'a> {
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     upload: Option<Box<Upload>>,
-    /// The incomplete input while there is no `upload`, which would count it.
-    small_upload: Option<Charge>,
+    /// The incomplete input beyond the reservation of `upload`.
+    unreserved: Option<Charge>,
     slot: Option<Box<Slot>>,
-    /// The input that the protocol has left to its caller, in bytes.
+    /// All incomplete input, in bytes.
+    received: usize,
+    /// The part of it that the protocol has left to its caller.
     unparsed: usize,
     held: Option<Box<HeldInput>>,
     output: Option<Box<CountedOutput>>,
@@ -125,28 +127,33 @@ impl ConnectionMemory {
     #[inline]
     pub(super) fn note_input(
         &mut self,
-        budgets: Budgets<'_>,
+        budget: &Arc<MemoryBudget>,
         connection: ConnectionId,
         input: IncompleteInput,
         unparsed: usize,
         now: Timestamp,
     ) {
         self.unparsed = unparsed;
-        let received = input.buffered + unparsed;
+        self.received = input.buffered + unparsed;
         if Upload::is_needed(input, unparsed) {
-            self.small_upload = None;
-            let new = || Box::new(Upload::new(budgets.memory, connection));
+            let new = || Box::new(Upload::new(budget, connection));
             self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
-            let new = || budgets.memory.charge(MemoryUse::SmallUploads, 0);
-            self.small_upload.get_or_insert_with(new).resize(received);
         }
-        if Slot::is_needed(received) {
-            self.slot.get_or_insert_default().note_size(received, now);
-        } else if received < slot::FREE_BYTES {
+        if self.received < slot::FREE_BYTES {
             self.slot = None;
+        } else if self.upload.is_none() {
+            self.slot.get_or_insert_default().note_size(self.received, now);
         }
+        self.count_unreserved(budget);
+    }
+
+    #[inline]
+    fn count_unreserved(&mut self, budget: &Arc<MemoryBudget>) {
+        let reserved = self.upload.as_ref().map_or(0, |upload| upload.reserved());
+        let new = || budget.charge(MemoryUse::SmallUploads, 0);
+        self.unreserved.get_or_insert_with(new).resize(self.received.saturating_sub(reserved));
     }
 
     /// Records the complete input that the protocol keeps until it gets an answer.
@@ -199,14 +206,12 @@ impl ConnectionMemory {
                 return Err(error);
             }
             // What has outgrown its slot keeps that until it has room, or any number could wait.
-            if upload.room() > 0 && !Slot::is_needed(upload.received()) {
+            if upload.room() > 0 {
                 self.slot = None;
             }
-            if let Some(slot) = &mut self.slot {
-                slot.cover(budgets, upload.received(), reader.vhost);
-                // A large message that has its room must not wait a second time.
-                reader.wants_read &= slot.is_held() && !upload.is_waiting();
-            }
+            // It does not wait in both lines.
+            reader.wants_read = false;
+            self.count_unreserved(budgets.memory);
         }
         let Some(slot) = &mut self.slot else { return Ok(()) };
         slot.reserve(budgets, reader).inspect_err(|_| self.slot = None)
@@ -260,13 +265,13 @@ impl ConnectionMemory {
     /// Returns the most bytes of the next read. `is_short` is whether the disk is behind, or the
     /// node has an alarm.
     #[inline]
-    pub(super) fn read_limit(&self, budgets: Budgets<'_>, is_short: bool) -> usize {
+    pub(super) fn read_limit(&self, budget: &MemoryBudget, is_short: bool) -> usize {
         let room = || self.upload.as_ref().map_or(0, |upload| upload.room());
         if self.is_waiting() {
             0
-        } else if budgets.slots.is_exhausted() || slot::is_crowded(budgets.memory) {
+        } else if slot::needs_short_reads(budget) {
             room().max(slot::FREE_BYTES)
-        } else if budgets.memory.is_exhausted() || is_short || held::lacks_room(budgets.memory) {
+        } else if budget.is_exhausted() || is_short || held::lacks_room(budget) {
             room().max(SHORT_READ_BYTES)
         } else {
             usize::MAX

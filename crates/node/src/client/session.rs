@@ -179,8 +179,8 @@ impl<P: Protocol> ClientSession<P> {
         // The listener bounds the input of a handshake.
         if self.was_open {
             let input = self.connection.incomplete_input();
-            let budgets = Budgets::of(&self.services.state);
-            self.memory.note_input(budgets, self.handle.id, input, unparsed, self.now);
+            let budget = self.services.state.memory();
+            self.memory.note_input(budget, self.handle.id, input, unparsed, self.now);
         }
     }
 
@@ -213,8 +213,7 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn read_limit(&self) -> usize {
         let state = &self.services.state;
-        self.memory
-            .read_limit(Budgets::of(state), state.journal().is_congested() || self.has_alarm())
+        self.memory.read_limit(state.memory(), state.journal().is_congested() || self.has_alarm())
     }
 
     /// Returns whether the next publish blocks the connection.

@@ -15,7 +15,7 @@ const STALLED_MS: u64 = 5000;
 /// The input that counts as progress, in bytes. At a lower rate a megabyte takes over five hours.
 const PROGRESS_BYTES_MIN: usize = 256;
 
-/// How often a silent client is looked at, in milliseconds.
+/// How often an upload without input is looked at, in milliseconds.
 const CHECK_MS: u64 = 1000;
 
 /// The progress of a connection's incomplete messages.
@@ -31,8 +31,10 @@ pub(super) struct Progress {
     silent_ms: u64,
     /// The part of that time since the last progress.
     stalled_ms: u64,
-    /// Since when it waits for the client, if it does.
-    awaits_since: Option<Timestamp>,
+    /// When those times were last updated.
+    checked_at: Timestamp,
+    /// Whether the broker has waited for the client since.
+    is_awaited: bool,
 }
 
 impl Progress {
@@ -58,7 +60,11 @@ impl Progress {
 
     /// Returns when the client must be looked at again, although it sends nothing.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.awaits_since.map(|since| since.plus(CHECK_MS))
+        self.is_awaited.then(|| self.next_check())
+    }
+
+    pub(super) fn next_check(&self) -> Timestamp {
+        self.checked_at.plus(CHECK_MS)
     }
 
     /// Records the size after input.
@@ -74,12 +80,15 @@ impl Progress {
         self.received = received;
     }
 
-    pub(super) fn begin_wait(&mut self, now: Timestamp) {
-        self.awaits_since = Some(now);
+    /// Begins to wait for the client, at the time of the last [`Self::end_wait`].
+    pub(super) fn begin_wait(&mut self) {
+        self.is_awaited = true;
     }
 
     pub(super) fn end_wait(&mut self, now: Timestamp) {
-        let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
+        let waited_ms = if self.is_awaited { now.since(self.checked_at) } else { 0 };
+        self.checked_at = now;
+        self.is_awaited = false;
         self.awaited_ms += waited_ms;
         self.silent_ms += waited_ms;
         self.stalled_ms += waited_ms;

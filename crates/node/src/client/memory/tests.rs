@@ -27,14 +27,14 @@ impl Client {
     }
 
     fn read_limit(&self) -> usize {
-        self.memory.read_limit(Budgets { memory: &self.budget, slots: &self.slots }, false)
+        self.memory.read_limit(&self.budget, false)
     }
 
     /// Reports `received` bytes of a message of `size` bytes, and returns whether it may read on.
     fn upload(&mut self, received: usize, size: usize, ms: u64) -> Result<bool, MemoryError> {
         let input = IncompleteInput::one(received, size);
         let budgets = Budgets { memory: &self.budget, slots: &self.slots };
-        self.memory.note_input(budgets, ConnectionId(1), input, 0, Timestamp(ms));
+        self.memory.note_input(&self.budget, ConnectionId(1), input, 0, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
         let reader = Reader { wants_read: true, has_alarm: false, vhost: self.vhost, waker, now };
         self.memory.reserve(budgets, reader).map(|()| !self.memory.is_waiting())
@@ -119,8 +119,10 @@ fn upload_that_keeps_others_waiting_is_closed_only_without_progress() {
     for (bytes_per_s, expected) in [(1, Some(5)), (100, None)] {
         let budget = budget();
         let [mut first, mut second, mut waiting] = clients(&budget);
-        assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
-        assert_eq!(second.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+        for received in [0, 7 * MIB] {
+            assert_eq!(first.upload(received, 8 * MIB, 0), Ok(true));
+            assert_eq!(second.upload(received, 8 * MIB, 0), Ok(true));
+        }
         assert_eq!(waiting.upload(0, 8 * MIB, 0), Ok(false));
         let closed_at = (1..60)
             .find(|s| first.upload(7 * MIB + s * bytes_per_s, 8 * MIB, *s as u64 * 1000).is_err());
@@ -132,6 +134,7 @@ fn upload_that_keeps_others_waiting_is_closed_only_without_progress() {
 fn prompt_upload_passes_slow_ones_that_hold_the_overdraft() {
     let budget = budget();
     let [mut first, mut second, mut large, mut small] = clients(&budget);
+    assert_eq!([&mut first, &mut second].map(|it| it.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
     for ms in [0, 1000] {
         assert_eq!(first.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
         assert_eq!(second.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
@@ -276,17 +279,73 @@ fn prompt_upload_passes_the_slow_ones_that_hold_all_slots() {
 }
 
 #[test]
-fn prompt_upload_needs_a_slot_only_while_the_budget_is_exhausted() {
+fn prompt_upload_needs_a_slot_only_in_a_crowd() {
     let [mut holder, mut prompt] = clients_of_one_slot();
     let mut large = clients::<3>(&holder.budget);
     let may_read = large.each_mut().map(|client| client.upload(0, 8 * MIB, 0));
     assert_eq!(may_read, [Ok(true), Ok(true), Ok(false)]);
+    let crowd = crowd(&holder.budget);
     assert_eq!(holder.upload(slot::FREE_BYTES, 0, 0), Ok(true));
     assert_eq!(prompt.upload(slot::FREE_BYTES, 0, 0), Ok(false));
-    drop(large);
+    drop(crowd);
     assert_eq!(prompt.memory.next_deadline(), Some(Timestamp(1000)));
     assert_eq!(prompt.upload(slot::FREE_BYTES, 0, 1000), Ok(true));
-    assert!(!prompt.slots.has_waiters());
+    assert!(prompt.budget.is_exhausted() && !prompt.slots.has_waiters());
+}
+
+#[test]
+fn large_uploads_take_no_slots_from_small_ones() {
+    let [mut large, mut small] = clients_of_one_slot();
+    let _crowd = crowd(&large.budget);
+    for ms in [0, 1000] {
+        assert_eq!(large.upload(20_000 + ms, MIB, ms as u64), Ok(true));
+        assert_eq!(small.upload(3000 + ms, 31_000, ms as u64), Ok(true));
+    }
+}
+
+#[test]
+fn uploads_that_wait_for_room_are_bounded() {
+    for size in [0, MIB] {
+        let [first] = clients_of_one_slot();
+        let _full = first.budget.charge(MemoryUse::Messages, 11 * MIB);
+        let mut uploads = [(); 1000].map(|()| Client::with_slots(&first.budget, &first.slots));
+        for client in &mut uploads {
+            let mut received = client.read_limit();
+            while client.upload(received, size, 0) == Ok(true) && received < MIB {
+                received += client.read_limit();
+            }
+        }
+        // Half of the limit, the share of the vhost, the slot, and one short read of each.
+        let bound = 5 * MIB + 10 * MIB / 32 + 2 * UNCOUNTED_BYTES_MAX + 1000 * slot::FREE_BYTES;
+        assert!(first.budget.used() < 11 * MIB + bound, "{size}: {}", first.budget.used());
+    }
+}
+
+#[test]
+fn upload_that_stalls_early_is_closed_only_among_many() {
+    for (n_stalled, expected) in [(100, Ok(true)), (200, Err(MemoryError::UploadStalled))] {
+        let budget = budget();
+        let mut stalled = Vec::from_iter((0..n_stalled).map(|_| Client::new(&budget)));
+        for ms in [0, 1000] {
+            stalled.iter_mut().for_each(|it| assert_eq!(it.upload(30_000, 40_000, ms), Ok(true)));
+        }
+        let mut large = clients::<2>(&budget);
+        assert_eq!(large.each_mut().map(|it| it.upload(0, 8 * MIB, 1000)), [Ok(true), Ok(false)]);
+        assert_eq!(stalled[0].upload(30_000, 40_000, 2000), expected);
+    }
+}
+
+#[test]
+fn upload_that_stalls_early_is_closed_if_it_keeps_the_overdraft() {
+    let budget = budget();
+    let _half_received = budget.charge(MemoryUse::Uploads, 11 * MIB);
+    let [mut stalled, mut waiting] = clients(&budget);
+    for ms in [0, 1000] {
+        assert_eq!(stalled.upload(100, MIB, ms), Ok(true));
+        assert_eq!(waiting.upload(0, MIB, ms), Ok(false));
+    }
+    assert_eq!(stalled.upload(100, MIB, 2000), Err(MemoryError::UploadStalled));
+    assert_eq!(waiting.upload(0, MIB, 2000), Ok(true));
 }
 
 #[test]
@@ -333,21 +392,19 @@ fn upload_of_unknown_size_keeps_its_slot_until_it_has_room() {
 
 #[test]
 fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
-    for size in [31_000, MIB] {
-        let [mut holder, mut second, mut third] = clients_of_one_slot();
-        let _crowd = crowd(&holder.budget);
-        assert_eq!(holder.upload(30_000, size, 0), Ok(true));
-        assert_eq!(holder.upload(30_000, size, 60_000), Ok(true));
-        assert_eq!(second.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
-        assert_eq!(third.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
-        assert_eq!(holder.memory.next_deadline(), Some(Timestamp(61_000)));
-        assert_eq!(holder.upload(30_000, size, 61_000), Err(MemoryError::UploadStalled));
-        // The wait for the slot is not its silence.
-        assert_eq!(second.upload(30_000, 31_000, 61_000), Ok(true));
-        assert_eq!(second.upload(30_000, 31_000, 62_999), Ok(true));
-        assert_eq!(second.upload(30_000, 31_000, 63_000), Err(MemoryError::UploadStalled));
-        assert_eq!(third.upload(30_000, 31_000, 63_000), Ok(true));
-    }
+    let [mut holder, mut second, mut third] = clients_of_one_slot();
+    let _crowd = crowd(&holder.budget);
+    assert_eq!(holder.upload(30_000, 31_000, 0), Ok(true));
+    assert_eq!(holder.upload(30_000, 31_000, 60_000), Ok(true));
+    assert_eq!(second.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
+    assert_eq!(third.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
+    assert_eq!(holder.memory.next_deadline(), Some(Timestamp(61_000)));
+    assert_eq!(holder.upload(30_000, 31_000, 61_000), Err(MemoryError::UploadStalled));
+    // The wait for the slot is not its silence.
+    assert_eq!(second.upload(30_000, 31_000, 61_000), Ok(true));
+    assert_eq!(second.upload(30_000, 31_000, 62_999), Ok(true));
+    assert_eq!(second.upload(30_000, 31_000, 63_000), Err(MemoryError::UploadStalled));
+    assert_eq!(third.upload(30_000, 31_000, 63_000), Ok(true));
 }
 
 #[test]
@@ -377,22 +434,19 @@ fn another_vhost_passes_the_one_that_holds_all_slots() {
 }
 
 #[test]
-fn another_vhost_passes_up_to_its_share_however_many_slots_are_taken() {
-    for size in [31_000, 120_000] {
-        let node = Standalone::new();
-        let state = node.node.state();
-        state.set_memory_limits(MemoryLimits::new(4 * MIB, 8 * MIB));
-        let client =
-            |vhost| Client { vhost, ..Client::with_slots(state.memory(), state.upload_slots()) };
-        let _crowd = crowd(state.memory());
-        // Large messages take slots beyond the limit.
-        let mut slow = [(); 100].map(|()| client("/"));
-        assert!(slow.iter_mut().all(|client| client.upload(20_000, size, 0).is_ok()));
-        let mut others = [(); 100].map(|()| client("other"));
-        let may_read = others.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
-        assert_eq!(may_read[..24], [Ok(true); 24]);
-        assert_eq!(may_read[24..], [Ok(false); 76]);
-        assert_eq!(client("/").upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
-        assert_eq!(client("third").upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
-    }
+fn another_vhost_passes_up_to_its_share() {
+    let node = Standalone::new();
+    let state = node.node.state();
+    state.set_memory_limits(MemoryLimits::new(4 * MIB, 8 * MIB));
+    let client =
+        |vhost| Client { vhost, ..Client::with_slots(state.memory(), state.upload_slots()) };
+    let _crowd = crowd(state.memory());
+    let mut slow = [(); 100].map(|()| client("/"));
+    assert!(slow.iter_mut().all(|client| client.upload(20_000, 31_000, 0).is_ok()));
+    let mut others = [(); 100].map(|()| client("other"));
+    let may_read = others.each_mut().map(|client| client.upload(slot::FREE_BYTES, 31_000, 0));
+    assert_eq!(may_read[..24], [Ok(true); 24]);
+    assert_eq!(may_read[24..], [Ok(false); 76]);
+    assert_eq!(client("/").upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
+    assert_eq!(client("third").upload(slot::FREE_BYTES, 31_000, 0), Ok(true));
 }

@@ -10,6 +10,7 @@ use leveret_frontend::memory::{
 
 use super::MemoryError;
 use super::progress::{Progress, SLOW_MS};
+use super::slot::FREE_BYTES;
 
 /// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
 const STEP_BYTES: usize = 128 * 1024;
@@ -73,12 +74,11 @@ impl Upload {
         // With interleaved messages something may always be incomplete.
         self.completed += self.received().saturating_sub(received);
         if self.completed > received {
-            self.reservation.restart(received);
+            self.reservation.restart(received.min(self.reserved()));
             self.completed = 0;
             self.progress = Progress::default();
         }
         self.progress.note_size(received, now);
-        self.reservation.cover(received);
         self.announced = announced_size(input, unparsed);
         self.largest = input.largest;
     }
@@ -98,9 +98,13 @@ impl Upload {
         self.reservation.has_precedence()
     }
 
+    pub(super) fn reserved(&self) -> usize {
+        self.reservation.bytes()
+    }
+
     /// Returns the reserved bytes that have not arrived.
     pub(super) fn room(&self) -> usize {
-        self.reservation.bytes() - self.received()
+        self.reserved().saturating_sub(self.received())
     }
 
     /// Reserves the memory for the next read, or gives back what the upload cannot use now.
@@ -116,25 +120,25 @@ impl Upload {
         }
         self.progress.end_wait(now);
         if !reader.wants_read {
-            self.reservation.shrink_to(self.received());
+            self.limit_room(0);
             return Ok(());
-        }
-        if self.is_stalled(budget, reader) {
-            return Err(MemoryError::UploadStalled);
         }
         let is_slow = self.is_slow();
         if self.counts_as_slow.replace(is_slow) != Some(is_slow) {
             let holder = if is_slow { Holder::SlowUploads } else { Holder::Vhost(reader.vhost) };
             self.reservation.assign(holder);
         }
+        if self.is_stalled(budget, reader) {
+            return Err(MemoryError::UploadStalled);
+        }
         if self.progress.silent_ms() >= SLOW_MS {
             // One short read needs no reservation, and shows that the client is back.
-            self.reservation.shrink_to(self.received());
-            self.progress.begin_wait(now);
+            self.limit_room(0);
+            self.progress.begin_wait();
             return Ok(());
         }
         if is_slow && self.room() > 0 {
-            self.reservation.shrink_to(self.received() + self.room().min(STEP_BYTES));
+            self.limit_room(STEP_BYTES);
         }
         let step = if self.room() == 0 { self.received() + STEP_BYTES } else { 0 };
         let whole = if is_slow { step } else { self.expected_size(budget).unwrap_or(step) };
@@ -144,11 +148,16 @@ impl Upload {
             admission = self.reservation.grow_to(step, reader.waker);
         }
         match admission {
-            Admission::Granted => self.progress.begin_wait(now),
+            Admission::Granted => self.progress.begin_wait(),
             Admission::Waiting => {}
             Admission::TooLarge => return Err(MemoryError::UploadsTooLarge(self.received())),
         }
         Ok(())
+    }
+
+    /// Gives back the room beyond `bytes`, and stops waiting.
+    fn limit_room(&mut self, bytes: usize) {
+        self.reservation.shrink_to(self.reserved().min(self.received() + bytes));
     }
 
     /// Returns the bytes to reserve for a client that sends promptly, if that is more than a step.
@@ -174,16 +183,24 @@ impl Upload {
         self.progress.is_slow() || awaited_ms >= RATE_KNOWN_MS && (self.received() as u64) < due
     }
 
-    pub(super) fn received(&self) -> usize {
+    fn received(&self) -> usize {
         self.progress.received()
     }
 
     /// Returns whether this upload makes no progress, and keeps others waiting.
     fn is_stalled(&self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
-        self.progress.is_stalled()
-            && self.received() > UNCOUNTED_BYTES_MAX
-            && budget.exceeds_share(MemoryUse::Uploads, 2)
-            && (reader.has_alarm || budget.has_waiters())
+        if !self.progress.is_stalled() || !(reader.has_alarm || budget.has_waiters()) {
+            return false;
+        }
+        let reserved = if self.received() > UNCOUNTED_BYTES_MAX || self.has_precedence() {
+            budget.used_for(MemoryUse::Uploads)
+        } else if self.received() >= FREE_BYTES {
+            // Its close frees little, and helps only if many are slow.
+            self.reservation.holder_bytes()
+        } else {
+            return false;
+        };
+        reserved + budget.used_for(MemoryUse::SmallUploads) > budget.limits().total / 2
     }
 }
 
