@@ -13,6 +13,7 @@ mod line;
 mod stalled;
 #[cfg(test)]
 mod tests;
+mod waiters;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +24,8 @@ use leveret_model::{Block, ConnectionId};
 use parking_lot::Mutex;
 
 use self::holders::Account;
-use self::line::{Line, Ticket, Usage, Waiter};
+use self::line::{Line, Usage};
+use self::waiters::{Ticket, Waiter};
 
 pub use self::closes::{CloseCounts, CloseReason};
 pub use self::holders::Holder;
@@ -501,11 +503,6 @@ impl Reservation {
             is_read: self.charge.purpose == MemoryUse::Reads,
             waker: waker.clone(),
         };
-        if self.is_waiting
-            && budget.line.lock().is_still_waiting(self.ticket, &waiter, budget.usage())
-        {
-            return Admission::Waiting;
-        }
         budget.change_line(|line| {
             let admission = line.request(self.ticket, waiter, budget.usage());
             self.is_waiting = admission == Admission::Waiting;

@@ -1,5 +1,6 @@
 //! Counts the bytes of each vhost and of the slow uploads, so that others can pass the largest.
 
+use std::cmp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,7 @@ pub enum Holder<'a> {
     SlowUploads,
 }
 
-/// The bytes of one holder. Clones share the count, and are equal.
+/// The bytes of one holder. Clones share the count, and are equal. The order is arbitrary.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Account(Arc<AtomicUsize>);
 
@@ -31,6 +32,20 @@ impl Account {
 impl PartialEq for Account {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Account {}
+
+impl PartialOrd for Account {
+    fn partial_cmp(&self, other: &Self) -> Option<cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Account {
+    fn cmp(&self, other: &Self) -> cmp::Ordering {
+        Arc::as_ptr(&self.0).cmp(&Arc::as_ptr(&other.0))
     }
 }
 

@@ -4,13 +4,12 @@
 //! A huge reservation has no place in line until it is given a turn.
 //! Nor has a publisher of an unavailable queue while the budget is full.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_model::ConnectionId;
-
-use super::holders::{Account, Accounts};
+use super::holders::Accounts;
+use super::waiters::{Ticket, Waiter, Waiters};
 use super::{MemoryLimits, StalledPublishes};
 
 /// The divisors of the limit that give the bytes which one vhost gets however full the budget is,
@@ -28,39 +27,6 @@ pub enum Admission {
     Waiting,
     /// The uploads would exceed the limit and the overdraft, so waiting would not help.
     TooLarge,
-}
-
-/// A place in line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
-
-#[derive(Debug)]
-pub(super) struct Waiter {
-    /// The bytes that the reservation has.
-    pub(super) held: usize,
-    /// The bytes by which it wants to grow.
-    pub(super) more: usize,
-    /// Whether it is for a read from disk.
-    pub(super) is_read: bool,
-    /// The client. A reservation without one is never refused.
-    pub(super) connection: Option<ConnectionId>,
-    pub(super) account: Option<Account>,
-    pub(super) waker: Waker,
-}
-
-impl Waiter {
-    fn is_like(&self, other: &Self) -> bool {
-        (self.held, self.more) == (other.held, other.more)
-            && self.account == other.account
-            && self.waker.will_wake(&other.waker)
-    }
-
-    /// Returns whether a client asks for a step of a message whose size is allowed. It is not
-    /// refused for what others have received, which nothing but completed uploads can free.
-    fn is_within_one_message(&self, usage: Usage) -> bool {
-        let largest = usage.limits.overdraft;
-        self.connection.is_some() && self.held <= largest && self.more <= largest / 2
-    }
 }
 
 /// The counts of a budget at one moment, in bytes.
@@ -102,6 +68,13 @@ impl Usage {
         self.has_room(0) || others <= self.at_rest()
     }
 
+    /// Returns whether a client asks for a step of a message whose size is allowed. It is not
+    /// refused for what others have received, which nothing but completed uploads can free.
+    fn is_within_one_message(self, waiter: &Waiter) -> bool {
+        let largest = self.limits.overdraft;
+        waiter.connection.is_some() && waiter.held <= largest && waiter.more <= largest / 2
+    }
+
     /// Returns the bound of the overdraft. Its margin is for passing uploads and the last reads of
     /// others, so that they do not get a message of the largest size refused.
     fn ceiling(self) -> usize {
@@ -112,9 +85,7 @@ impl Usage {
 #[derive(Debug, Default)]
 pub(super) struct Line {
     last_ticket: Ticket,
-    waiting: BTreeMap<Ticket, Waiter>,
-    /// The waiter that would get an answer, as of the last change.
-    due: Option<Ticket>,
+    waiting: Waiters,
     /// The reservation that has the overdraft.
     overdrawn: Option<Ticket>,
     /// Its bytes, or a little less; 0 for a read.
@@ -141,7 +112,7 @@ impl Line {
     }
 
     pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
-        self.waiting.values()
+        self.waiting.oldest_first().map(|(_, waiter)| waiter)
     }
 
     /// Decides a request, and adds it to the line if it has to wait.
@@ -158,44 +129,32 @@ impl Line {
             self.note_size(ticket, if is_read { 0 } else { held + more });
         }
         if admission != Admission::Waiting {
-            self.waiting.remove(&ticket);
+            self.waiting.remove(ticket);
         } else if is_read && more <= usage.limits.huge {
             self.read = Some(ticket);
         }
         admission
     }
 
-    /// Returns whether a request repeats one that still has to wait. A connection repeats its
-    /// request whenever input arrives, and finding out who may pass takes a look at every waiter.
-    pub(super) fn is_still_waiting(&self, ticket: Ticket, request: &Waiter, usage: Usage) -> bool {
-        self.due != Some(ticket)
-            && self.waiting.get(&ticket).is_some_and(|waiter| waiter.is_like(request))
-            && self.decide(ticket, usage) == Admission::Waiting
-    }
-
-    /// Finds the waiter that would get an answer now, and returns its waker.
-    pub(super) fn find_due(&mut self, usage: Usage) -> Option<Waker> {
-        self.due = self.admissible(usage);
-        self.due.map(|ticket| self.waiting[&ticket].waker.clone())
-    }
-
-    fn admissible(&self, usage: Usage) -> Option<Ticket> {
+    /// Returns the waker of the waiter that would get an answer now.
+    pub(super) fn find_due(&self, usage: Usage) -> Option<Waker> {
         if self.waiting.is_empty() {
             return None;
         }
         let first = self.in_line(usage).next().map(|(ticket, _)| ticket);
         let is_decided = |ticket: &Ticket| {
-            self.waiting.contains_key(ticket) && self.decide(*ticket, usage) != Admission::Waiting
+            self.waiting.contains(*ticket) && self.decide(*ticket, usage) != Admission::Waiting
         };
         let candidates = [self.overdrawn, self.read, first].into_iter().flatten();
         let decided = candidates.chain(self.turns.iter().copied()).find(is_decided);
-        decided.or_else(|| self.passing(usage))
+        let due = decided.or_else(|| self.passing(usage))?;
+        Some(self.waiting.get(due).waker.clone())
     }
 
     /// Takes a reservation of `bytes` out of the line. It keeps the overdraft while that is in use,
     /// and its turn while it is huge.
     pub(super) fn withdraw(&mut self, ticket: Ticket, bytes: usize, usage: Usage) {
-        self.waiting.remove(&ticket);
+        self.waiting.remove(ticket);
         if bytes <= usage.limits.huge {
             self.turns.remove(&ticket);
         }
@@ -218,15 +177,17 @@ impl Line {
 
     pub(super) fn remove(&mut self, ticket: Ticket) {
         self.turns.remove(&ticket);
-        self.waiting.remove(&ticket);
+        self.waiting.remove(ticket);
         self.overdrawn.take_if(|holder| *holder == ticket);
     }
 
     /// Returns the huge reservation that gets the next turn.
     pub(super) fn next_huge(&self, usage: Usage) -> Option<Ticket> {
-        let huge = self.waiting.iter().filter(|(ticket, it)| self.lacks_turn(**ticket, it, usage));
-        huge.filter(|(ticket, it)| !self.must_stand_aside(**ticket, it, usage))
-            .map(|(ticket, _)| *ticket)
+        self.waiting
+            .oldest_first()
+            .filter(|(ticket, waiter)| self.lacks_turn(*ticket, waiter, usage))
+            .filter(|(ticket, waiter)| !self.must_stand_aside(*ticket, waiter, usage))
+            .map(|(ticket, _)| ticket)
             .min_by_key(|ticket| self.overdrawn != Some(*ticket))
     }
 
@@ -277,7 +238,7 @@ impl Line {
 
     /// Returns the waiters that lack room, as opposed to a turn or an available queue.
     pub(super) fn in_line(&self, usage: Usage) -> impl Iterator<Item = (Ticket, &Waiter)> {
-        let all = self.waiting.iter().map(|(ticket, waiter)| (*ticket, waiter));
+        let all = self.waiting.oldest_first();
         all.filter(move |(ticket, waiter)| self.has_place(*ticket, waiter, usage))
     }
 
@@ -300,14 +261,12 @@ impl Line {
         let share = usage.limits.total / VHOST_SHARE;
         let taken = self.accounts.total_up_to(share);
         let room = upload_room.min((usage.limits.total / ALL_VHOSTS_SHARE).saturating_sub(taken));
-        let fits = |waiter: &Waiter| {
-            let vhost = waiter.account.as_ref().filter(|it| !self.accounts.is_slow(it));
-            waiter.more <= room && vhost.is_some_and(|it| it.bytes() + waiter.more <= share)
-        };
-        let mut waiting = self.waiting.iter();
-        let (ticket, _) =
-            waiting.find(|(ticket, it)| fits(it) && !self.lacks_turn(**ticket, it, usage))?;
-        Some(*ticket)
+        let candidates = self.waiting.groups().filter_map(|(account, group)| {
+            let vhost = account.filter(|it| !self.accounts.is_slow(it))?;
+            let mut fitting = group.smallest_first(room.min(share.saturating_sub(vhost.bytes())));
+            fitting.find(|ticket| !self.lacks_turn(*ticket, self.waiting.get(*ticket), usage))
+        });
+        candidates.min()
     }
 
     /// Returns the waiter that may pass the largest holder. The others together get as much as
@@ -315,23 +274,27 @@ impl Line {
     fn passing_largest(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
         let largest = self.accounts.largest()?;
         let share = (usage.at_rest() + largest.bytes() + usage.bulk).saturating_sub(usage.total);
-        let mut others = self
-            .in_line(usage)
-            .filter(|(_, waiter)| !waiter.is_read && waiter.account.as_ref() != Some(largest));
+        let others = self.waiting.groups().filter(|(account, _)| *account != Some(largest));
+        let may_pass = |ticket: &Ticket| {
+            let waiter = self.waiting.get(*ticket);
+            !waiter.is_read && self.has_place(*ticket, waiter, usage)
+        };
         if self.accounts.is_slow(largest) {
             // It may turn slow too, and must then leave room for smaller ones.
             let room = share.min(upload_room / 2);
-            return others.find(|(_, waiter)| waiter.more <= room).map(|(ticket, _)| ticket);
+            return others.filter_map(|(_, group)| group.smallest_first(room).find(may_pass)).min();
         }
         // In order, or two vhosts could starve a waiter by passing each other in turn. One without
         // an account may belong to the largest, and is passed while that alone keeps it waiting.
         let is_dominant = largest.bytes() > usage.at_rest();
-        let (ticket, waiter) = others.find(|(_, it)| it.account.is_some() || !is_dominant)?;
-        (waiter.account.is_some() && waiter.more <= share.min(upload_room)).then_some(ticket)
+        let others = others.filter(|(account, _)| account.is_some() || !is_dominant);
+        let first = others.filter_map(|(_, group)| group.oldest_first().find(may_pass)).min()?;
+        let waiter = self.waiting.get(first);
+        (waiter.account.is_some() && waiter.more <= share.min(upload_room)).then_some(first)
     }
 
     fn decide(&self, ticket: Ticket, usage: Usage) -> Admission {
-        let waiter = &self.waiting[&ticket];
+        let waiter = self.waiting.get(ticket);
         if !self.has_place(ticket, waiter, usage) {
             return Admission::Waiting;
         }
@@ -343,7 +306,7 @@ impl Line {
             Admission::Granted
         } else if !may_overdraw {
             Admission::Waiting
-        } else if usage.uploads + more > usage.ceiling() && !waiter.is_within_one_message(usage) {
+        } else if usage.uploads + more > usage.ceiling() && !usage.is_within_one_message(waiter) {
             if waiter.connection.is_none() { Admission::Waiting } else { Admission::TooLarge }
         } else if usage.allows_overdraft(self.stalled.bytes)
             || is_overdrawn && usage.total + more <= usage.ceiling()

@@ -68,15 +68,16 @@ fn reservations_wait_in_order_until_messages_leave_memory() {
 }
 
 #[test]
-fn repeated_request_does_not_review_the_line() {
+fn waiter_passes_by_its_last_request_and_holder() {
     let budget = budget();
-    let bodies = budget.charge(MemoryUse::Messages, 1200 * KIB);
-    let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
-    assert_eq!([first.ask(400), second.ask(10)], [Waiting, Waiting]);
-    drop(bodies);
-    assert!(first.is_woken());
-    assert_eq!((second.ask(10), first.is_woken()), (Waiting, false));
-    assert_eq!((second.ask(20), first.is_woken()), (Waiting, true));
+    let _replicated = budget.charge(MemoryUse::Messages, 3000 * KIB);
+    let _bodies = budget.charge_in("a", MemoryUse::Messages, 10 * KIB);
+    let mut uploader = uploader_in(&budget, "a");
+    assert_eq!([uploader.ask(100), uploader.ask(30)], [Waiting, Waiting]);
+    assert_eq!(budget.n_waiting(), 1);
+    uploader.reservation.assign(Holder::Vhost("b"));
+    assert_eq!([uploader.ask(100), uploader.ask(30)], [Waiting, Granted]);
+    assert_eq!(budget.n_waiting(), 0);
 }
 
 #[test]
