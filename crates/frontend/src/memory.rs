@@ -319,7 +319,7 @@ impl MemoryBudget {
     #[must_use]
     pub fn charge_in(self: &Arc<Self>, vhost: &str, purpose: MemoryUse, bytes: usize) -> Charge {
         let mut charge = self.charge(purpose, bytes);
-        charge.assign(self.line.lock().accounts.of(Holder::Vhost(vhost)));
+        charge.assign(self.line.lock().accounts.of_vhost(vhost));
         charge
     }
 
@@ -516,7 +516,13 @@ impl Reservation {
     /// Counts its bytes for `holder` from now on.
     pub fn assign(&mut self, holder: Holder<'_>) {
         let budget = Arc::clone(&self.charge.budget);
-        budget.change_line(|line| self.charge.assign(line.accounts.of(holder)));
+        budget.change_line(|line| {
+            let account = match holder {
+                Holder::Vhost(name) => line.accounts.of_vhost(name),
+                Holder::SlowUploads => line.accounts.of_slow_upload(self.charge.account.as_ref()),
+            };
+            self.charge.assign(account);
+        });
     }
 
     /// Returns whether its last request waits in line.

@@ -10,28 +10,48 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub enum Holder<'a> {
     /// The vhost of its publisher.
     Vhost(&'a str),
-    /// All uploads that wait for slow clients.
+    /// All uploads that wait for slow clients. Each still uses the share of its vhost.
     SlowUploads,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    bytes: AtomicUsize,
+    /// The slow uploads of a vhost, which are not part of `bytes`.
+    slow_bytes: AtomicUsize,
 }
 
 /// The bytes of one holder. Clones share the count, and are equal. The order is arbitrary.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Account(Arc<AtomicUsize>);
+pub(super) struct Account {
+    counts: Arc<Counts>,
+    /// The vhost of a slow upload.
+    origin: Option<Arc<Counts>>,
+}
 
 impl Account {
     pub(super) fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.counts.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of a vhost with its slow uploads.
+    pub(super) fn bytes_with_slow(&self) -> usize {
+        self.bytes() + self.counts.slow_bytes.load(Ordering::Relaxed)
     }
 
     /// Follows a charge that changes its size.
     pub(super) fn resize(&self, before: usize, after: usize) {
-        self.0.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        let change = after.wrapping_sub(before);
+        self.counts.bytes.fetch_add(change, Ordering::Relaxed);
+        if let Some(origin) = &self.origin {
+            origin.slow_bytes.fetch_add(change, Ordering::Relaxed);
+        }
     }
 }
 
 impl PartialEq for Account {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.counts, &other.counts)
     }
 }
 
@@ -45,7 +65,7 @@ impl PartialOrd for Account {
 
 impl Ord for Account {
     fn cmp(&self, other: &Self) -> cmp::Ordering {
-        Arc::as_ptr(&self.0).cmp(&Arc::as_ptr(&other.0))
+        Arc::as_ptr(&self.counts).cmp(&Arc::as_ptr(&other.counts))
     }
 }
 
@@ -56,22 +76,29 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    pub(super) fn of(&mut self, holder: Holder<'_>) -> Account {
-        let Holder::Vhost(name) = holder else { return self.slow.clone() };
+    pub(super) fn of_vhost(&mut self, name: &str) -> Account {
         if !self.vhosts.contains_key(name) {
-            self.vhosts.retain(|_, account| Arc::strong_count(&account.0) > 1);
+            self.vhosts.retain(|_, account| Arc::strong_count(&account.counts) > 1);
             self.vhosts.insert(name.into(), Account::default());
         }
         self.vhosts[name].clone()
+    }
+
+    /// Returns the account for a slow upload that has counted for `previous`.
+    pub(super) fn of_slow_upload(&self, previous: Option<&Account>) -> Account {
+        match previous {
+            Some(previous) if self.is_slow(previous) => previous.clone(),
+            _ => Account { origin: previous.map(|it| Arc::clone(&it.counts)), ..self.slow.clone() },
+        }
     }
 
     pub(super) fn is_slow(&self, account: &Account) -> bool {
         *account == self.slow
     }
 
-    /// Returns the total of the vhosts that have at most `max` bytes each.
+    /// Returns the total of the vhosts that have at most `max` bytes each, with slow uploads.
     pub(super) fn total_up_to(&self, max: usize) -> usize {
-        self.vhosts.values().map(Account::bytes).filter(|bytes| *bytes <= max).sum()
+        self.vhosts.values().map(Account::bytes_with_slow).filter(|bytes| *bytes <= max).sum()
     }
 
     /// Returns the account with the most bytes, unless all are empty.

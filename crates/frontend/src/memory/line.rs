@@ -58,8 +58,8 @@ impl Usage {
         self.limits.total / 4 * 3
     }
 
-    /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
-    /// the limit, by the last read of each, because only their completion frees that memory.
+    /// Returns whether an overdraft may begin. It must also if the uploads themselves exceed the
+    /// limit, because only their completion frees that memory.
     /// Waiting frees neither pinned logs nor `stalled_bytes`, so up to one limit of them is left
     /// out. So is the bulk.
     fn allows_overdraft(self, stalled_bytes: usize) -> bool {
@@ -75,10 +75,14 @@ impl Usage {
         waiter.connection.is_some() && waiter.held <= largest && waiter.more <= largest / 2
     }
 
-    /// Returns the bound of the overdraft. Its margin is for passing uploads and the last reads of
-    /// others, so that they do not get a message of the largest size refused.
+    /// Returns the bound of the overdraft. Its margin is for passing uploads, so that they do not
+    /// get a message of the largest size refused.
     fn ceiling(self) -> usize {
-        self.limits.total + self.limits.overdraft + self.limits.overdraft / 4
+        self.limits.total + self.limits.overdraft + self.margin()
+    }
+
+    fn margin(self) -> usize {
+        self.limits.overdraft / 4
     }
 }
 
@@ -251,9 +255,12 @@ impl Line {
     /// Returns the waiter that may pass the others now. It leaves room for an overdraft to finish.
     fn passing(&self, usage: Usage) -> Option<Ticket> {
         let overdrawn_bytes = if self.overdrawn.is_some() { self.overdrawn_bytes } else { 0 };
-        let uploads_max = usage.limits.total + usage.limits.overdraft / 8 + overdrawn_bytes;
-        let upload_room = uploads_max.saturating_sub(usage.uploads);
-        self.passing_largest(usage, upload_room).or_else(|| self.within_share(usage, upload_room))
+        let room = |margin: usize| {
+            (usage.limits.total + margin + overdrawn_bytes).saturating_sub(usage.uploads)
+        };
+        // Those that pass the largest holder leave half of the margin to the shares of the vhosts.
+        self.passing_largest(usage, room(usage.margin() / 2))
+            .or_else(|| self.within_share(usage, room(usage.margin())))
     }
 
     /// Returns a waiter that fits into the share of its vhost, even one that stands aside.
@@ -263,7 +270,8 @@ impl Line {
         let room = upload_room.min((usage.limits.total / ALL_VHOSTS_SHARE).saturating_sub(taken));
         let candidates = self.waiting.groups().filter_map(|(account, group)| {
             let vhost = account.filter(|it| !self.accounts.is_slow(it))?;
-            let mut fitting = group.smallest_first(room.min(share.saturating_sub(vhost.bytes())));
+            let unused = share.saturating_sub(vhost.bytes_with_slow());
+            let mut fitting = group.smallest_first(room.min(unused));
             fitting.find(|ticket| !self.lacks_turn(*ticket, self.waiting.get(*ticket), usage))
         });
         candidates.min()
