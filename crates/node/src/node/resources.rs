@@ -13,6 +13,10 @@ use crate::state::{HistoryReading, IndexReading, NodeState, Turn};
 /// The divisor of a limit below which the estimate for the objects cannot be why it is reached.
 const CAUSE_SHARE: u64 = 32;
 
+/// The divisor of that limit which gives the memory that must be freed to end the refusals.
+/// Resident memory varies between two checks, and would end and begin them in turn.
+const RESUME_SHARE: u64 = 32;
+
 /// The part of a node that the server fits to its host.
 #[derive(Clone, Copy)]
 pub struct Resources<'a> {
@@ -49,9 +53,11 @@ impl<'a> Resources<'a> {
         let memory = self.state.memory();
         // Small bodies that queues share count once for each, and so far more than is resident.
         let messages = memory.used().saturating_sub(memory.used_for(MemoryUse::Queued));
+        let was_full = topology.read().is_memory_full();
+        let level = if was_full { limit - limit / RESUME_SHARE } else { limit };
         let is_full =
-            estimate > limit / CAUSE_SHARE && resident().saturating_sub(messages as u64) > limit;
-        if topology.read().is_memory_full() == is_full {
+            estimate > limit / CAUSE_SHARE && resident().saturating_sub(messages as u64) > level;
+        if is_full == was_full {
             return;
         }
         topology.write().set_memory_full(is_full);

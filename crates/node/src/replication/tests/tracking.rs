@@ -253,6 +253,20 @@ fn stream_keeps_room_for_its_own_offsets_until_the_memory_is_full() {
 }
 
 #[test]
+fn refusals_for_full_memory_end_only_well_below_the_limit() {
+    const LIMIT: u64 = 32 << 20;
+    let (world, _) = with_messages(0);
+    let node = world.node(0).unwrap();
+    node.state().objects().set_stored(QueueId(u64::MAX), &"/".into(), 2 << 20);
+    let is_full_at = |kib: u64| {
+        node.resources().limit_objects(LIMIT, || kib << 10);
+        node.state().topology().read().is_memory_full()
+    };
+    let readings = [32_700, 33_000, 32_700, 31_700, 32_700];
+    assert_eq!(readings.map(is_full_at), [false, true, true, false, false]);
+}
+
+#[test]
 fn calls_are_refused_below_level_3() {
     let mut world = World::at_level(&[NodeRole::Data; 3], 1, FeatureLevel::V2);
     let queue = declare_partition(&mut world);
