@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use leveret_tests::codec::amqp::{AMQPClass, basic};
 use leveret_tests::codec::put_method;
-use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, free_address, pause, tool_ok};
+use leveret_tests::{Client, Login, Outgoing, TIMEOUT, eventually, free_address, pause, tool_ok};
 
 use super::nodes::Nodes;
 use super::wire::Protocol;
@@ -213,29 +213,50 @@ fn amqp10_client_that_is_closed_within_a_frame_learns_the_reason() {
 fn slow_uploads_of_small_messages_delay_no_prompt_one() {
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     let send = padded(b"SEND\ndestination:/exchange/amq.fanout\n\n", 3000);
-    let mut sockets = Vec::from_iter((0..800).map(|_| open(nodes.first().stomp, STOMP_CONNECT)));
-    for socket in &mut sockets {
-        read_stomp(socket, "CONNECTED");
-        socket.write_all(&send).unwrap();
-    }
+    let mut sockets = publish_beside_slow_uploads(&nodes, 800, &send, "/", 10_000);
+    sockets.iter_mut().for_each(|it| it.write_all(b"\0DISCONNECT\nreceipt:r\n\n\0").unwrap());
+    sockets.iter_mut().for_each(|socket| read_stomp(socket, "RECEIPT"));
+    nodes.check_no_alarm();
+}
+
+#[test]
+fn slow_uploads_of_large_messages_delay_no_other_vhost() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let send = padded(b"SEND\ndestination:/exchange/amq.fanout\ncontent-length:120000\n\n", 30_000);
+    nodes.beside_bystanders(|| {
+        publish_beside_slow_uploads(&nodes, 2000, &send, "other", 1_000_000);
+    });
+    nodes.check_no_alarm();
+}
+
+/// Has `n` STOMP clients send `start` and then a trickle, until a message of `size` bytes to
+/// `vhost` is confirmed. Returns their sockets.
+fn publish_beside_slow_uploads(
+    nodes: &Nodes,
+    n: usize,
+    start: &[u8],
+    vhost: &'static str,
+    size: usize,
+) -> Vec<TcpStream> {
+    let mut sockets = Vec::from_iter((0..n).map(|_| open(nodes.first().stomp, STOMP_CONNECT)));
+    sockets.iter_mut().for_each(|socket| read_stomp(socket, "CONNECTED"));
+    sockets.iter_mut().for_each(|socket| socket.write_all(start).unwrap());
     let mut trickle = || {
         sockets.iter_mut().for_each(|socket| socket.write_all(&[b'x'; 50]).unwrap());
         pause(Duration::from_millis(200));
     };
-    (0..10).for_each(|_| trickle());
+    (0..20).for_each(|_| trickle());
 
-    let mut client = Client::connect(nodes.brokers()[0]);
+    let mut client = Client::login(nodes.first().amqp, &Login { vhost, ..Login::default() });
+    client.open(1);
     client.confirms(1);
-    let message = Outgoing::new("amq.fanout", "", vec![0; 10_000]);
+    let message = Outgoing::new("amq.fanout", "", vec![0; size]);
     let publisher = std::thread::spawn(move || client.publish_confirmed(1, &message));
     while !publisher.is_finished() {
         trickle();
     }
     publisher.join().unwrap();
-
-    sockets.iter_mut().for_each(|it| it.write_all(b"\0DISCONNECT\nreceipt:r\n\n\0").unwrap());
-    sockets.iter_mut().for_each(|socket| read_stomp(socket, "RECEIPT"));
-    nodes.check_no_alarm();
+    sockets
 }
 
 /// Opens `n` sockets, then sends `input` on each, and waits until the broker has closed the last.

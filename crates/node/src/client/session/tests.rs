@@ -8,6 +8,7 @@ use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId, Table, Value};
 
 use super::*;
 use crate::client::memory::OUTPUT_HIGH;
+use crate::testing::Socket;
 use crate::testing::amqp::{Amqp, Standalone};
 
 const KIB: usize = 1024;
@@ -311,6 +312,25 @@ fn closing_connection_keeps_no_incomplete_frame_and_still_finds_the_answer() {
     assert_eq!((client.session.memory.unparsed(), client.session.is_closed()), (0, false));
     client.send(node.now);
     assert!(client.session.is_closed());
+}
+
+#[test]
+fn close_frees_an_incomplete_frame_although_no_more_input_arrives() {
+    let (node, _) = with_backlog(0, 0);
+    let session = node.connect().session;
+    let handle = Arc::clone(&session.handle);
+    let mut socket = Socket::of(session);
+    socket.write(&[3, 0, 1, 0, 1, 0, 0]);
+    socket.write(&[0; 10 * KIB]);
+    let mut is_blocked = || {
+        while socket.is_due(node.now) {
+            assert!(socket.poll(node.now));
+        }
+        socket.is_blocked()
+    };
+    assert!(is_blocked());
+    handle.mailbox.post(Event::forced_close("stop"));
+    assert!(!is_blocked());
 }
 
 #[test]
