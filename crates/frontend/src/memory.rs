@@ -41,7 +41,7 @@ pub enum MemoryUse {
     /// The reservations of large messages that are being received from clients.
     Uploads,
     /// The input that has arrived without such a reservation, and is incomplete or unparsed.
-    SmallUploads,
+    Unreserved,
     /// Large bodies wherever they are, and the frames that wait for a peer connection.
     Messages,
     /// Chunks that are being read from disk, or that a large body keeps in memory.
@@ -199,13 +199,13 @@ impl MemoryBudget {
         self.by_use[purpose as usize].load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of small messages in queues, and on their way from or to clients. They
-    /// take room, but have bounds of their own and ask for none, so nothing may wait for them for
-    /// good.
+    /// Returns the bytes of unreserved input, and of small messages in queues and on their way to
+    /// clients. They take room, but have bounds of their own and ask for none, so nothing may wait
+    /// for them for good.
     #[must_use]
     pub fn bulk(&self) -> usize {
         let uses =
-            [MemoryUse::SmallUploads, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
+            [MemoryUse::Unreserved, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output];
         uses.map(|purpose| self.used_for(purpose)).iter().sum()
     }
 

@@ -25,7 +25,7 @@ struct Counts {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Account {
     counts: Arc<Counts>,
-    /// The vhost of a slow upload.
+    /// The vhost of a slow upload. Comparisons ignore it.
     origin: Option<Arc<Counts>>,
 }
 

@@ -271,7 +271,7 @@ impl Line {
         let candidates = self.waiting.groups().filter_map(|(account, group)| {
             let vhost = account.filter(|it| !self.accounts.is_slow(it))?;
             let unused = share.saturating_sub(vhost.bytes_with_slow());
-            let mut fitting = group.smallest_first(room.min(unused));
+            let mut fitting = group.fitting(room.min(unused));
             fitting.find(|ticket| !self.lacks_turn(*ticket, self.waiting.get(*ticket), usage))
         });
         candidates.min()
@@ -290,7 +290,7 @@ impl Line {
         if self.accounts.is_slow(largest) {
             // It may turn slow too, and must then leave room for smaller ones.
             let room = share.min(upload_room / 2);
-            return others.filter_map(|(_, group)| group.smallest_first(room).find(may_pass)).min();
+            return others.filter_map(|(_, group)| group.fitting(room).find(may_pass)).min();
         }
         // In order, or two vhosts could starve a waiter by passing each other in turn. One without
         // an account may belong to the largest, and is passed while that alone keeps it waiting.

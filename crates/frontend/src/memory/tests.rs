@@ -83,7 +83,7 @@ fn waiter_passes_by_its_last_request_and_holder() {
 #[test]
 fn small_messages_that_fill_the_budget_let_one_upload_pass_at_a_time() {
     for purpose in
-        [MemoryUse::SmallUploads, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output]
+        [MemoryUse::Unreserved, MemoryUse::Queued, MemoryUse::Deliveries, MemoryUse::Output]
     {
         let budget = budget();
         let _small = budget.charge(purpose, 2000 * KIB);
@@ -236,6 +236,19 @@ fn each_vhost_has_a_share_that_replication_cannot_hold() {
     assert_eq!(answers, [Granted, Waiting, Granted, Granted, Granted, Waiting]);
     all[2].reservation.shrink_to(0);
     assert!(all[5].is_woken() && !all[1].is_woken());
+}
+
+#[test]
+fn oldest_waiter_of_a_vhost_passes_first_if_it_fits() {
+    let budget = budget();
+    let _replicated = budget.charge(MemoryUse::Messages, 3000 * KIB);
+    let mut bodies = budget.charge_in("a", MemoryUse::Messages, 30 * KIB);
+    let [mut old, mut small, mut smaller] = ["a"; 3].map(|it| uploader_in(&budget, it));
+    assert_eq!([old.ask(20), small.ask(6), smaller.ask(5)], [Waiting; 3]);
+    bodies.resize(25 * KIB);
+    assert_eq!([old.ask(20), small.ask(6), smaller.ask(5)], [Waiting, Waiting, Granted]);
+    drop(bodies);
+    assert_eq!([small.ask(6), old.ask(20)], [Waiting, Granted]);
 }
 
 #[test]

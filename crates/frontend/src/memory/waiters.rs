@@ -29,18 +29,22 @@ pub(super) struct Waiter {
 /// The waiters of one holder.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    by_age: BTreeSet<Ticket>,
+    /// The bytes that each asks for.
+    by_age: BTreeMap<Ticket, usize>,
     by_size: BTreeSet<(usize, Ticket)>,
 }
 
 impl Group {
     pub(super) fn oldest_first(&self) -> impl Iterator<Item = Ticket> {
-        self.by_age.iter().copied()
+        self.by_age.keys().copied()
     }
 
-    /// Returns those that ask for at most `room` bytes.
-    pub(super) fn smallest_first(&self, room: usize) -> impl Iterator<Item = Ticket> {
-        self.by_size.iter().take_while(move |(more, _)| *more <= room).map(|(_, ticket)| *ticket)
+    /// Returns those that ask for at most `room` bytes, smallest first. The oldest comes before
+    /// them all if it fits, or smaller ones could starve it.
+    pub(super) fn fitting(&self, room: usize) -> impl Iterator<Item = Ticket> {
+        let oldest = self.by_age.first_key_value().filter(|(_, more)| **more <= room);
+        let by_size = self.by_size.iter().take_while(move |(more, _)| *more <= room);
+        oldest.map(|(ticket, _)| *ticket).into_iter().chain(by_size.map(|(_, ticket)| *ticket))
     }
 }
 
@@ -56,7 +60,7 @@ impl Waiters {
     pub(super) fn insert(&mut self, ticket: Ticket, waiter: Waiter) {
         self.remove(ticket);
         let group = self.groups.entry(waiter.account.clone()).or_default();
-        group.by_age.insert(ticket);
+        group.by_age.insert(ticket, waiter.more);
         group.by_size.insert((waiter.more, ticket));
         self.by_ticket.insert(ticket, waiter);
     }

@@ -137,7 +137,7 @@ impl ConnectionMemory {
         self.received = input.buffered + unparsed;
         if Upload::is_needed(input, unparsed) {
             let new = || Box::new(Upload::new(budget, connection));
-            self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
+            self.upload.get_or_insert_with(new).note_sizes(budget, input, unparsed, now);
         } else {
             self.upload = None;
         }
@@ -152,7 +152,7 @@ impl ConnectionMemory {
     #[inline]
     fn count_unreserved(&mut self, budget: &Arc<MemoryBudget>) {
         let reserved = self.upload.as_ref().map_or(0, |upload| upload.reserved());
-        let new = || budget.charge(MemoryUse::SmallUploads, 0);
+        let new = || budget.charge(MemoryUse::Unreserved, 0);
         self.unreserved.get_or_insert_with(new).resize(self.received.saturating_sub(reserved));
     }
 
@@ -200,21 +200,21 @@ impl ConnectionMemory {
         mut reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
         reader.wants_read &= !self.held.as_ref().is_some_and(|held| held.is_waiting());
-        if let Some(upload) = &mut self.upload {
-            if let Err(error) = upload.reserve(budgets.memory, reader) {
-                self.upload = None;
-                return Err(error);
-            }
+        let Some(upload) = &mut self.upload else {
+            let Some(slot) = &mut self.slot else { return Ok(()) };
+            return slot.reserve(budgets, reader).inspect_err(|_| self.slot = None);
+        };
+        let result = upload.reserve(budgets.memory, reader);
+        if result.is_err() {
+            (self.upload, self.slot) = (None, None);
+        } else if upload.room() > 0 {
+            self.slot = None;
+        } else if let Some(slot) = &mut self.slot {
             // What has outgrown its slot keeps that until it has room, or any number could wait.
-            if upload.room() > 0 {
-                self.slot = None;
-            }
-            // It does not wait in both lines.
-            reader.wants_read = false;
-            self.count_unreserved(budgets.memory);
+            slot.pause(reader.now);
         }
-        let Some(slot) = &mut self.slot else { return Ok(()) };
-        slot.reserve(budgets, reader).inspect_err(|_| self.slot = None)
+        self.count_unreserved(budgets.memory);
+        result
     }
 
     /// Asks for the turn and the room for a huge body that a commit publishes. Returns whether the
@@ -269,7 +269,7 @@ impl ConnectionMemory {
         let room = || self.upload.as_ref().map_or(0, |upload| upload.room());
         if self.is_waiting() {
             0
-        } else if slot::needs_short_reads(budget) {
+        } else if slot::is_filling(budget) || self.slot.as_ref().is_some_and(|it| it.is_held()) {
             room().max(slot::FREE_BYTES)
         } else if budget.is_exhausted() || is_short || held::lacks_room(budget) {
             room().max(SHORT_READ_BYTES)

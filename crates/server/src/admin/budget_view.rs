@@ -28,7 +28,7 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,
-        uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::SmallUploads, MemoryUse::HeldInput]),
+        uploads_bytes: sum(&[MemoryUse::Uploads, MemoryUse::Unreserved, MemoryUse::HeldInput]),
         messages_bytes: sum(&messages),
         output_bytes: sum(&[MemoryUse::Output, MemoryUse::Deliveries]),
         waiting_reservations: budget.n_waiting() as u64,
@@ -52,7 +52,7 @@ mod tests {
         budget.set_limits(MemoryLimits::new(100, 50));
         let _charges = [
             (MemoryUse::Uploads, 1),
-            (MemoryUse::SmallUploads, 2),
+            (MemoryUse::Unreserved, 2),
             (MemoryUse::HeldInput, 4),
             (MemoryUse::Messages, 150),
             (MemoryUse::Reads, 50),

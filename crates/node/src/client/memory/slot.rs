@@ -1,10 +1,10 @@
 //! Bounds the memory of incomplete messages that are too small for the budget's line.
 //!
 //! Their bytes count in the budget. One that is slow, or arrives in a crowd, waits for a *slot* of
-//! [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. Long before a crowd
-//! all reads are [`FREE_BYTES`] long, so a smaller message needs none, and a connection gives its
-//! slot back when its message is complete. A message that turns out to be large keeps its slot
-//! until it has room in the budget.
+//! [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. A holder's reads are
+//! [`FREE_BYTES`] long, so it gives its slot back when its message is complete. So are all reads
+//! from half a crowd on, so a smaller message needs none. A message that turns out to be large
+//! keeps its slot until it has room in the budget.
 
 use leveret_engine::Timestamp;
 use leveret_frontend::memory::{
@@ -24,15 +24,15 @@ const PROMPT_SHARE: usize = 2;
 /// The same for short reads. Each of thousands of connections gets one read before it waits.
 const SHORT_READ_SHARE: usize = 4;
 
-/// Returns whether reads must be [`FREE_BYTES`] long.
+/// Returns whether the input that has no reservation takes so much that all reads must be short.
 #[inline]
-pub(super) fn needs_short_reads(memory: &MemoryBudget) -> bool {
-    memory.exceeds_share(MemoryUse::SmallUploads, SHORT_READ_SHARE)
+pub(super) fn is_filling(memory: &MemoryBudget) -> bool {
+    memory.exceeds_share(MemoryUse::Unreserved, SHORT_READ_SHARE)
 }
 
 /// Returns whether the input that has no reservation takes all its room.
 fn is_crowded(memory: &MemoryBudget) -> bool {
-    memory.exceeds_share(MemoryUse::SmallUploads, PROMPT_SHARE)
+    memory.exceeds_share(MemoryUse::Unreserved, PROMPT_SHARE)
 }
 
 /// A connection's need of a slot.
@@ -54,7 +54,7 @@ impl Slot {
         self.progress = Progress::default();
     }
 
-    fn is_held(&self) -> bool {
+    pub(super) fn is_held(&self) -> bool {
         self.reservation.as_ref().is_some_and(|it| it.bytes() > 0)
     }
 
@@ -78,11 +78,11 @@ impl Slot {
         budgets: Budgets<'_>,
         reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
-        self.progress.end_wait(reader.now);
         if !reader.wants_read {
-            self.stop_waiting();
+            self.pause(reader.now);
             return Ok(());
         }
+        self.progress.end_wait(reader.now);
         if self.is_held() && self.progress.is_stalled() && budgets.slots.has_waiters() {
             return Err(MemoryError::UploadStalled);
         }
@@ -99,6 +99,12 @@ impl Slot {
         self.stop_waiting();
         self.progress.begin_wait();
         Ok(())
+    }
+
+    /// Waits neither for the client nor for a slot, but keeps one that it holds.
+    pub(super) fn pause(&mut self, now: Timestamp) {
+        self.progress.end_wait(now);
+        self.stop_waiting();
     }
 
     /// Leaves the line, but keeps its place for the next request.

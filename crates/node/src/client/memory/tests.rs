@@ -119,10 +119,8 @@ fn upload_that_keeps_others_waiting_is_closed_only_without_progress() {
     for (bytes_per_s, expected) in [(1, Some(5)), (100, None)] {
         let budget = budget();
         let [mut first, mut second, mut waiting] = clients(&budget);
-        for received in [0, 7 * MIB] {
-            assert_eq!(first.upload(received, 8 * MIB, 0), Ok(true));
-            assert_eq!(second.upload(received, 8 * MIB, 0), Ok(true));
-        }
+        assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+        assert_eq!(second.upload(7 * MIB, 8 * MIB, 0), Ok(true));
         assert_eq!(waiting.upload(0, 8 * MIB, 0), Ok(false));
         let closed_at = (1..60)
             .find(|s| first.upload(7 * MIB + s * bytes_per_s, 8 * MIB, *s as u64 * 1000).is_err());
@@ -134,7 +132,6 @@ fn upload_that_keeps_others_waiting_is_closed_only_without_progress() {
 fn prompt_upload_passes_slow_ones_that_hold_the_overdraft() {
     let budget = budget();
     let [mut first, mut second, mut large, mut small] = clients(&budget);
-    assert_eq!([&mut first, &mut second].map(|it| it.upload(0, 8 * MIB, 0)), [Ok(true); 2]);
     for ms in [0, 1000] {
         assert_eq!(first.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
         assert_eq!(second.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
@@ -274,7 +271,7 @@ fn clients_of_one_slot<const N: usize>() -> [Client; N] {
 
 /// Makes prompt uploads need a slot too, until the result is dropped.
 fn crowd(budget: &Arc<MemoryBudget>) -> Charge {
-    budget.charge(MemoryUse::SmallUploads, budget.limits().total / 2)
+    budget.charge(MemoryUse::Unreserved, budget.limits().total / 2)
 }
 
 #[test]
@@ -288,7 +285,7 @@ fn prompt_upload_passes_the_slow_ones_that_hold_all_slots() {
     for received in [slot::FREE_BYTES, UNCOUNTED_BYTES_MAX, UNCOUNTED_BYTES_MAX + 1] {
         assert_eq!(prompt.upload(received, 0, 1000), Ok(true));
     }
-    assert_eq!(prompt.budget.used_for(MemoryUse::SmallUploads), 2 * 4000);
+    assert_eq!(prompt.budget.used_for(MemoryUse::Unreserved), 2 * 4000);
     assert_eq!(holder.upload(0, 0, 1001), Ok(true));
     assert_eq!(waiting.upload(4000, 31_000, 1001), Ok(true));
 }
@@ -337,8 +334,31 @@ fn uploads_that_wait_for_room_are_bounded() {
 }
 
 #[test]
+fn input_of_paused_publishers_shortens_no_reads_while_it_has_room() {
+    let budget = budget();
+    let mut paused = clients::<39>(&budget);
+    for client in &mut paused {
+        let input = IncompleteInput::default();
+        client.memory.note_input(&budget, ConnectionId(1), input, MIB / 4, Timestamp(0));
+    }
+    assert_eq!(budget.used(), 39 * MIB / 4);
+    assert_eq!(Client::new(&budget).read_limit(), usize::MAX);
+}
+
+#[test]
+fn holder_of_a_slot_reads_too_little_to_keep_it_for_its_next_message() {
+    let [mut holder, mut waiting] = clients_of_one_slot();
+    for (ms, may_read) in [(0, true), (1000, false)] {
+        assert_eq!(holder.upload(3000 + ms, 5000, ms as u64), Ok(true));
+        assert_eq!(waiting.upload(3000 + ms, 5000, ms as u64), Ok(may_read));
+    }
+    assert_eq!(holder.upload(holder.read_limit() - 1000, 5000, 1001), Ok(true));
+    assert_eq!(waiting.upload(4000, 5000, 1001), Ok(true));
+}
+
+#[test]
 fn upload_that_stalls_early_is_closed_only_among_many() {
-    for (n_stalled, expected) in [(100, Ok(true)), (200, Err(MemoryError::UploadStalled))] {
+    for (n_stalled, expected) in [(80, Ok(true)), (100, Err(MemoryError::UploadStalled))] {
         let budget = budget();
         let mut stalled = Vec::from_iter((0..n_stalled).map(|_| Client::new(&budget)));
         for ms in [0, 1000] {

@@ -69,7 +69,13 @@ impl Upload {
     }
 
     /// Records the sizes after input.
-    pub(super) fn note_sizes(&mut self, input: IncompleteInput, unparsed: usize, now: Timestamp) {
+    pub(super) fn note_sizes(
+        &mut self,
+        budget: &MemoryBudget,
+        input: IncompleteInput,
+        unparsed: usize,
+        now: Timestamp,
+    ) {
         let received = input.buffered + unparsed;
         // With interleaved messages something may always be incomplete.
         self.completed += self.received().saturating_sub(received);
@@ -79,6 +85,10 @@ impl Upload {
             self.progress = Progress::default();
         }
         self.progress.note_size(received, now);
+        // Input without room counts as unreserved, which shortens the reads of all connections.
+        if !budget.is_exhausted() {
+            self.reservation.cover(received);
+        }
         self.announced = announced_size(input, unparsed);
         self.largest = input.largest;
     }
@@ -192,15 +202,13 @@ impl Upload {
         if !self.progress.is_stalled() || !(reader.has_alarm || budget.has_waiters()) {
             return false;
         }
-        let reserved = if self.received() > UNCOUNTED_BYTES_MAX || self.has_precedence() {
-            budget.used_for(MemoryUse::Uploads)
-        } else if self.received() >= FREE_BYTES {
-            // Its close frees little, and helps only if many are slow.
-            self.reservation.holder_bytes()
-        } else {
-            return false;
-        };
-        reserved + budget.used_for(MemoryUse::SmallUploads) > budget.limits().total / 2
+        let limit = budget.limits().total;
+        let input = budget.used_for(MemoryUse::Uploads) + budget.used_for(MemoryUse::Unreserved);
+        // The close of one that has hardly begun frees little, and helps only if many are slow.
+        let is_worth_closing = self.received() > UNCOUNTED_BYTES_MAX
+            || self.has_precedence()
+            || self.received() >= FREE_BYTES && self.reservation.holder_bytes() > limit / 4;
+        is_worth_closing && input > limit / 2
     }
 }
 

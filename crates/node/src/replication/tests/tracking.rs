@@ -255,7 +255,7 @@ fn stream_keeps_room_for_its_own_offsets_until_the_memory_is_full() {
 #[test]
 fn refusals_for_full_memory_end_only_well_below_the_limit() {
     const LIMIT: u64 = 32 << 20;
-    let (world, _) = with_messages(0);
+    let (world, _) = with_messages(1);
     let node = world.node(0).unwrap();
     node.state().objects().set_stored(QueueId(u64::MAX), &"/".into(), 2 << 20);
     let is_full_at = |kib: u64| {

@@ -33,7 +33,7 @@ const REFUSED_AFTER_MS: u64 = 60_000;
 /// All uses of the memory budget.
 pub(super) const MEMORY_USES: [MemoryUse; 11] = [
     MemoryUse::Uploads,
-    MemoryUse::SmallUploads,
+    MemoryUse::Unreserved,
     MemoryUse::Messages,
     MemoryUse::Reads,
     MemoryUse::Queued,
