@@ -35,6 +35,9 @@ pub use self::stalled::StalledPublishes;
 /// The size up to which a message needs no room in the budget, and its body carries no charge.
 pub const UNCOUNTED_BYTES_MAX: usize = leveret_model::block::UNCOUNTED_BYTES_MAX;
 
+/// The divisor of the limit that gives [`MemoryLimits::vhost_share`].
+const VHOST_SHARE: usize = 32;
+
 /// The purpose of charged memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryUse {
@@ -96,6 +99,14 @@ impl MemoryLimits {
     #[must_use]
     pub fn member_peak(self) -> usize {
         3 * self.total
+    }
+
+    /// Returns the bytes that one vhost gets however full the budget is. Replication can fill it on
+    /// behalf of no vhost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn vhost_share(self) -> usize {
+        self.total / VHOST_SHARE
     }
 
     /// Returns the size of the largest message that needs no turn.

@@ -21,11 +21,12 @@ struct Counts {
     slow_bytes: AtomicUsize,
 }
 
-/// The bytes of one holder. Clones share the count, and are equal. The order is arbitrary.
+/// The bytes of one holder, as seen from one vhost. Clones share the count, and are equal.
+/// The order is arbitrary.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Account {
     counts: Arc<Counts>,
-    /// The vhost of a slow upload. Comparisons ignore it.
+    /// The vhost of a slow upload.
     origin: Option<Arc<Counts>>,
 }
 
@@ -34,9 +35,18 @@ impl Account {
         self.counts.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of a vhost with its slow uploads.
-    pub(super) fn bytes_with_slow(&self) -> usize {
-        self.bytes() + self.counts.slow_bytes.load(Ordering::Relaxed)
+    /// Returns the bytes of its vhost, with the slow uploads.
+    pub(super) fn vhost_bytes(&self) -> usize {
+        let vhost = self.origin.as_ref().unwrap_or(&self.counts);
+        vhost.bytes.load(Ordering::Relaxed) + vhost.slow_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_holder_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.counts, &other.counts)
+    }
+
+    fn key(&self) -> (*const Counts, Option<*const Counts>) {
+        (Arc::as_ptr(&self.counts), self.origin.as_ref().map(Arc::as_ptr))
     }
 
     /// Follows a charge that changes its size.
@@ -51,7 +61,7 @@ impl Account {
 
 impl PartialEq for Account {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.counts, &other.counts)
+        self.key() == other.key()
     }
 }
 
@@ -65,7 +75,7 @@ impl PartialOrd for Account {
 
 impl Ord for Account {
     fn cmp(&self, other: &Self) -> cmp::Ordering {
-        Arc::as_ptr(&self.counts).cmp(&Arc::as_ptr(&other.counts))
+        self.key().cmp(&other.key())
     }
 }
 
@@ -93,12 +103,12 @@ impl Accounts {
     }
 
     pub(super) fn is_slow(&self, account: &Account) -> bool {
-        *account == self.slow
+        account.has_holder_of(&self.slow)
     }
 
     /// Returns the total of the vhosts that have at most `max` bytes each, with slow uploads.
     pub(super) fn total_up_to(&self, max: usize) -> usize {
-        self.vhosts.values().map(Account::bytes_with_slow).filter(|bytes| *bytes <= max).sum()
+        self.vhosts.values().map(Account::vhost_bytes).filter(|bytes| *bytes <= max).sum()
     }
 
     /// Returns the account with the most bytes, unless all are empty.

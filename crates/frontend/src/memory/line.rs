@@ -12,9 +12,7 @@ use super::holders::Accounts;
 use super::waiters::{Ticket, Waiter, Waiters};
 use super::{MemoryLimits, StalledPublishes};
 
-/// The divisors of the limit that give the bytes which one vhost gets however full the budget is,
-/// and the total of those. Replication can fill a budget on behalf of no vhost.
-const VHOST_SHARE: usize = 32;
+/// The divisor of the limit that gives the total of all [shares](MemoryLimits::vhost_share).
 const ALL_VHOSTS_SHARE: usize = 8;
 
 /// The result of asking for memory.
@@ -265,12 +263,11 @@ impl Line {
 
     /// Returns a waiter that fits into the share of its vhost, even one that stands aside.
     fn within_share(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
-        let share = usage.limits.total / VHOST_SHARE;
+        let share = usage.limits.vhost_share();
         let taken = self.accounts.total_up_to(share);
         let room = upload_room.min((usage.limits.total / ALL_VHOSTS_SHARE).saturating_sub(taken));
         let candidates = self.waiting.groups().filter_map(|(account, group)| {
-            let vhost = account.filter(|it| !self.accounts.is_slow(it))?;
-            let unused = share.saturating_sub(vhost.bytes_with_slow());
+            let unused = share.saturating_sub(account?.vhost_bytes());
             let mut fitting = group.fitting(room.min(unused));
             fitting.find(|ticket| !self.lacks_turn(*ticket, self.waiting.get(*ticket), usage))
         });
@@ -282,7 +279,10 @@ impl Line {
     fn passing_largest(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
         let largest = self.accounts.largest()?;
         let share = (usage.at_rest() + largest.bytes() + usage.bulk).saturating_sub(usage.total);
-        let others = self.waiting.groups().filter(|(account, _)| *account != Some(largest));
+        let others = self
+            .waiting
+            .groups()
+            .filter(|(account, _)| account.is_none_or(|it| !it.has_holder_of(largest)));
         let may_pass = |ticket: &Ticket| {
             let waiter = self.waiting.get(*ticket);
             !waiter.is_read && self.has_place(*ticket, waiter, usage)

@@ -26,7 +26,7 @@ pub(super) struct Waiter {
     pub(super) waker: Waker,
 }
 
-/// The waiters of one holder.
+/// The waiters of one account.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     /// The bytes that each asks for.
@@ -92,7 +92,7 @@ impl Waiters {
         self.by_ticket.iter().map(|(ticket, waiter)| (*ticket, waiter))
     }
 
-    /// Returns each holder that has waiters, with those.
+    /// Returns each account that has waiters, with those.
     pub(super) fn groups(&self) -> impl Iterator<Item = (Option<&Account>, &Group)> {
         self.groups.iter().map(|(account, group)| (account.as_ref(), group))
     }

@@ -16,10 +16,6 @@ const ARRIVING_BYTES_MAX: usize = 64 * 1024;
 /// The divisor of the memory budget that gives the room for messages that are not stored yet.
 const UNSTORED_SHARE: usize = 4;
 
-/// The divisor that gives the bytes up to which a vhost goes on while such messages fill the
-/// budget.
-const LIGHT_VHOST_SHARE: usize = 32;
-
 /// The divisor of the memory budget that gives the size of a turn.
 const TURN_SHARE: usize = 4;
 
@@ -164,5 +160,5 @@ fn is_consumer(connection: &impl Protocol) -> bool {
 /// Returns whether a connection's vhost holds so much that it waits for the messages of others.
 fn holds_much(handle: &ConnectionHandle, state: &NodeState) -> bool {
     let memory = state.memory();
-    handle.vhost_bytes(memory) > memory.limits().total / LIGHT_VHOST_SHARE
+    handle.vhost_bytes(memory) > memory.limits().vhost_share()
 }

@@ -32,9 +32,17 @@ impl Client {
 
     /// Reports `received` bytes of a message of `size` bytes, and returns whether it may read on.
     fn upload(&mut self, received: usize, size: usize, ms: u64) -> Result<bool, MemoryError> {
-        let input = IncompleteInput::one(received, size);
+        self.offer(IncompleteInput::one(received, size), 0, ms)
+    }
+
+    fn offer(
+        &mut self,
+        input: IncompleteInput,
+        unparsed: usize,
+        ms: u64,
+    ) -> Result<bool, MemoryError> {
         let budgets = Budgets { memory: &self.budget, slots: &self.slots };
-        self.memory.note_input(&self.budget, ConnectionId(1), input, 0, Timestamp(ms));
+        self.memory.note_input(&self.budget, ConnectionId(1), input, unparsed, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
         let reader = Reader { wants_read: true, has_alarm: false, vhost: self.vhost, waker, now };
         self.memory.reserve(budgets, reader).map(|()| !self.memory.is_waiting())
@@ -181,6 +189,35 @@ fn slow_uploads_of_one_vhost_cannot_take_the_share_of_another() {
         assert_eq!(other.upload(0, 300_000, second as u64 * 1000), Ok(true), "after {second} s");
     }
     assert!(budget.has_waiters());
+}
+
+/// Returns a client for which a budget of 64 MiB has no room but the share of its vhost.
+fn client_with_only_its_share() -> (Client, Charge) {
+    let budget = budget();
+    budget.set_limits(MemoryLimits::new(64 * MIB, 32 * MIB));
+    (Client::new(&budget), budget.charge(MemoryUse::Messages, 70 * MIB))
+}
+
+#[test]
+fn upload_of_known_size_needs_no_room_for_the_end_of_its_last_frame() {
+    let (mut client, _replicated) = client_with_only_its_share();
+    assert_eq!(client.upload(0, 2 * MIB, 0), Ok(true));
+    let input = IncompleteInput::one(2 * MIB - 1000, 2 * MIB);
+    let waits = [1000, 1007, 1008].map(|unparsed| !client.offer(input, unparsed, 0).unwrap());
+    assert_eq!(waits, [false, false, true]);
+}
+
+#[test]
+fn upload_uses_the_share_of_its_vhost_even_if_it_is_slow_or_of_unknown_size() {
+    for (size, ms_per_read) in [(0, 0), (0, 500), (2 * MIB, 500)] {
+        let (mut client, _replicated) = client_with_only_its_share();
+        let (mut received, mut ms) = (0, 0);
+        while received < 2 * MIB - MIB / 4 {
+            assert_eq!(client.upload(received, size, ms), Ok(true), "{received} of {size}");
+            received += client.read_limit().min(MIB / 16);
+            ms += ms_per_read;
+        }
+    }
 }
 
 #[test]

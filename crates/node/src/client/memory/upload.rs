@@ -19,6 +19,9 @@ const STEP_BYTES: usize = 128 * 1024;
 /// small steps, many such messages would advance together until none could finish.
 const LARGE_STEP_BYTES: usize = 16 << 20;
 
+/// The bytes around the last frame of a body, which its announced size leaves out.
+const FRAMING_BYTES: usize = 8;
+
 /// The time after which the rate of an upload tells whether it will be slow, in milliseconds.
 const RATE_KNOWN_MS: u64 = 200;
 
@@ -41,6 +44,8 @@ pub(super) struct Upload {
     progress: Progress,
     /// The size of the messages, as far as it is announced.
     announced: usize,
+    /// Their size, if all that has arrived belongs to messages of known size.
+    known_size: Option<usize>,
     /// The size of the largest of them.
     largest: usize,
     /// The bytes of the messages that were completed since this took its place in line.
@@ -62,6 +67,7 @@ impl Upload {
             reservation: budget.reservation(MemoryUse::Uploads, Some(connection)),
             progress: Progress::default(),
             announced: 0,
+            known_size: None,
             largest: 0,
             completed: 0,
             counts_as_slow: None,
@@ -90,6 +96,8 @@ impl Upload {
             self.reservation.cover(received);
         }
         self.announced = announced_size(input, unparsed);
+        let is_known = input.missing > 0 && unparsed < input.missing + FRAMING_BYTES;
+        self.known_size = is_known.then_some(input.buffered + input.missing);
         self.largest = input.largest;
     }
 
@@ -152,10 +160,12 @@ impl Upload {
         }
         let step = if self.room() == 0 { self.received() + STEP_BYTES } else { 0 };
         let whole = if is_slow { step } else { self.expected_size(budget).unwrap_or(step) };
-        let mut admission = self.reservation.grow_to(whole, reader.waker);
+        // A message that lacks only the end of its last frame must not wait for another step.
+        let size_max = self.known_size.unwrap_or(usize::MAX);
+        let mut admission = self.reservation.grow_to(whole.min(size_max), reader.waker);
         if admission == Admission::TooLarge {
             // Some of the announced messages may complete before the others have arrived.
-            admission = self.reservation.grow_to(step, reader.waker);
+            admission = self.reservation.grow_to(step.min(size_max), reader.waker);
         }
         match admission {
             Admission::Granted => self.progress.begin_wait(),
@@ -181,7 +191,9 @@ impl Upload {
             // A guess must not make it wait for a turn.
             large_step = large_step.min(limits.huge - self.received());
         }
-        let is_large = self.room() == 0 && self.received() > 2 * STEP_BYTES;
+        // Nor must it make it wait while its vhost has a share left.
+        let has_share = self.reservation.holder_bytes() + STEP_BYTES <= limits.vhost_share();
+        let is_large = self.room() == 0 && self.received() > 2 * STEP_BYTES && !has_share;
         is_large.then_some(self.received() + large_step)
     }
 
