@@ -200,18 +200,19 @@ impl ConnectionMemory {
         mut reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
         reader.wants_read &= !self.held.as_ref().is_some_and(|held| held.is_waiting());
-        let Some(upload) = &mut self.upload else {
-            let Some(slot) = &mut self.slot else { return Ok(()) };
-            return slot.reserve(budgets, reader).inspect_err(|_| self.slot = None);
+        let result = match (&mut self.upload, &mut self.slot) {
+            (Some(upload), _) => upload.reserve(budgets.memory, reader),
+            (None, Some(slot)) => slot.reserve(budgets, reader),
+            (None, None) => Ok(()),
         };
-        let result = upload.reserve(budgets.memory, reader);
         if result.is_err() {
-            (self.upload, self.slot) = (None, None);
-        } else if upload.room() > 0 {
-            self.slot = None;
-        } else if let Some(slot) = &mut self.slot {
+            // The close drops the input.
+            (self.upload, self.slot, self.received) = (None, None, 0);
+        }
+        if let (Some(upload), Some(slot)) = (&self.upload, &mut self.slot) {
             // What has outgrown its slot keeps that until it has room, or any number could wait.
             slot.pause(reader.now);
+            self.slot.take_if(|_| upload.room() > 0);
         }
         self.count_unreserved(budgets.memory);
         result
