@@ -67,7 +67,9 @@ impl Waiters {
 
     pub(super) fn remove(&mut self, ticket: Ticket) {
         let Some(waiter) = self.by_ticket.remove(&ticket) else { return };
-        let group = self.groups.get_mut(&waiter.account).expect("each waiter is in a group");
+        let Some(group) = self.groups.get_mut(&waiter.account) else {
+            unreachable!("each waiter is in a group");
+        };
         group.by_age.remove(&ticket);
         group.by_size.remove(&(waiter.more, ticket));
         if group.by_age.is_empty() {
