@@ -2,9 +2,9 @@
 //!
 //! Their bytes count in the budget. One that is slow, or arrives in a crowd, waits for a *slot* of
 //! [`UNCOUNTED_BYTES_MAX`] in a separate line, so never behind large messages. A holder's reads are
-//! [`FREE_BYTES`] long, so it gives its slot back when its message is complete. So are all reads
-//! from half a crowd on, so a smaller message needs none. A message that turns out to be large
-//! keeps its slot until it has room in the budget.
+//! [`FREE_BYTES`] long, so it gives its slot back when its message is complete. All reads are that
+//! short beyond [`SHORT_READ_SHARE`], so a smaller message needs none. A message that turns out to
+//! be large keeps its slot until it has room in the budget.
 
 use leveret_engine::Timestamp;
 use leveret_frontend::memory::{

@@ -15,8 +15,8 @@ use super::slot::FREE_BYTES;
 /// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
 const STEP_BYTES: usize = 128 * 1024;
 
-/// The most bytes that a message of unknown size reserves at once, from its third step on. With
-/// small steps, many such messages would advance together until none could finish.
+/// The most bytes that a message of unknown size reserves at once, after two steps and the share of
+/// its vhost. With small steps, many such messages would advance together until none could finish.
 const LARGE_STEP_BYTES: usize = 16 << 20;
 
 /// The bytes around the last frame of a body, which its announced size leaves out.
@@ -191,7 +191,7 @@ impl Upload {
             // A guess must not make it wait for a turn.
             large_step = large_step.min(limits.huge - self.received());
         }
-        // Nor must it make it wait while its vhost has a share left.
+        // Small steps fit into the share of its vhost, and a large one would not.
         let has_share = self.reservation.holder_bytes() + STEP_BYTES <= limits.vhost_share();
         let is_large = self.room() == 0 && self.received() > 2 * STEP_BYTES && !has_share;
         is_large.then_some(self.received() + large_step)
