@@ -37,8 +37,15 @@ impl Account {
 
     /// Returns the bytes of its vhost, with the slow uploads.
     pub(super) fn vhost_bytes(&self) -> usize {
-        let vhost = self.origin.as_ref().unwrap_or(&self.counts);
-        vhost.bytes.load(Ordering::Relaxed) + vhost.slow_bytes.load(Ordering::Relaxed)
+        self.vhost().bytes.load(Ordering::Relaxed) + self.vhost_slow_bytes()
+    }
+
+    pub(super) fn vhost_slow_bytes(&self) -> usize {
+        self.vhost().slow_bytes.load(Ordering::Relaxed)
+    }
+
+    fn vhost(&self) -> &Counts {
+        self.origin.as_ref().unwrap_or(&self.counts)
     }
 
     pub(super) fn has_holder_of(&self, other: &Self) -> bool {

@@ -27,6 +27,28 @@ pub enum Admission {
     TooLarge,
 }
 
+/// The claim with which an upload passes others. A passing upload may turn slow and keep its bytes,
+/// so each claim leaves a part of the margin to the next.
+#[derive(Clone, Copy)]
+enum Passer {
+    /// It does not belong to the largest holder.
+    Any,
+    /// The slow uploads are the largest holder, and its vhost has few of them.
+    OfPromptVhost,
+    /// It fits into the share of its vhost.
+    WithinShare,
+}
+
+impl Passer {
+    fn margin_eighths(self) -> usize {
+        match self {
+            Self::Any => 4,
+            Self::OfPromptVhost => 7,
+            Self::WithinShare => 8,
+        }
+    }
+}
+
 /// The counts of a budget at one moment, in bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
@@ -250,19 +272,21 @@ impl Line {
         }
     }
 
-    /// Returns the waiter that may pass the others now. It leaves room for an overdraft to finish.
+    /// Returns the waiter that may pass the others now.
     fn passing(&self, usage: Usage) -> Option<Ticket> {
+        self.passing_largest(usage).or_else(|| self.within_share(usage))
+    }
+
+    /// Returns the bytes that passing uploads may add. It leaves room for an overdraft to finish.
+    fn upload_room(&self, usage: Usage, passer: Passer) -> usize {
         let overdrawn_bytes = if self.overdrawn.is_some() { self.overdrawn_bytes } else { 0 };
-        let room = |margin: usize| {
-            (usage.limits.total + margin + overdrawn_bytes).saturating_sub(usage.uploads)
-        };
-        // Those that pass the largest holder leave half of the margin to the shares of the vhosts.
-        self.passing_largest(usage, room(usage.margin() / 2))
-            .or_else(|| self.within_share(usage, room(usage.margin())))
+        let margin = usage.margin() / 8 * passer.margin_eighths();
+        (usage.limits.total + margin + overdrawn_bytes).saturating_sub(usage.uploads)
     }
 
     /// Returns a waiter that fits into the share of its vhost, even one that stands aside.
-    fn within_share(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
+    fn within_share(&self, usage: Usage) -> Option<Ticket> {
+        let upload_room = self.upload_room(usage, Passer::WithinShare);
         let share = usage.limits.vhost_share();
         let taken = self.accounts.total_up_to(share);
         let room = upload_room.min((usage.limits.total / ALL_VHOSTS_SHARE).saturating_sub(taken));
@@ -276,7 +300,7 @@ impl Line {
 
     /// Returns the waiter that may pass the largest holder. The others together get as much as
     /// still lets an overdraft begin.
-    fn passing_largest(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
+    fn passing_largest(&self, usage: Usage) -> Option<Ticket> {
         let largest = self.accounts.largest()?;
         let share = (usage.at_rest() + largest.bytes() + usage.bulk).saturating_sub(usage.total);
         let others = self
@@ -288,9 +312,14 @@ impl Line {
             !waiter.is_read && self.has_place(*ticket, waiter, usage)
         };
         if self.accounts.is_slow(largest) {
-            // It may turn slow too, and must then leave room for smaller ones.
-            let room = share.min(upload_room / 2);
-            return others.filter_map(|(_, group)| group.fitting(room).find(may_pass)).min();
+            let candidates = others.filter_map(|(account, group)| {
+                let has_few_slow =
+                    account.is_some_and(|it| it.vhost_slow_bytes() <= usage.limits.vhost_share());
+                let passer = if has_few_slow { Passer::OfPromptVhost } else { Passer::Any };
+                // It may turn slow too, and must then leave room for smaller ones.
+                group.fitting(share.min(self.upload_room(usage, passer) / 2)).find(may_pass)
+            });
+            return candidates.min();
         }
         // In order, or two vhosts could starve a waiter by passing each other in turn. One without
         // an account may belong to the largest, and is passed while that alone keeps it waiting.
@@ -298,7 +327,8 @@ impl Line {
         let others = others.filter(|(account, _)| account.is_some() || !is_dominant);
         let first = others.filter_map(|(_, group)| group.oldest_first().find(may_pass)).min()?;
         let waiter = self.waiting.get(first);
-        (waiter.account.is_some() && waiter.more <= share.min(upload_room)).then_some(first)
+        let room = share.min(self.upload_room(usage, Passer::Any));
+        (waiter.account.is_some() && waiter.more <= room).then_some(first)
     }
 
     fn decide(&self, ticket: Ticket, usage: Usage) -> Admission {

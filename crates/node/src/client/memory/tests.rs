@@ -178,14 +178,25 @@ fn slow_uploads_beyond_the_budget_finish_and_hold_up_no_prompt_publisher() {
 
 #[test]
 fn slow_uploads_of_one_vhost_cannot_take_the_share_of_another() {
+    pass_slow_uploads(&budget());
+}
+
+#[test]
+fn vhost_whose_queues_fill_its_share_still_passes_the_slow_uploads_of_another() {
     let budget = budget();
-    let mut slow = Vec::from_iter((0..1000).map(|_| (Client::new(&budget), 0)));
+    let _queued = budget.track_in("other", vec![0; MIB].into());
+    pass_slow_uploads(&budget);
+}
+
+/// Checks that the vhost `other` can publish while slow uploads fill the budget.
+fn pass_slow_uploads(budget: &Arc<MemoryBudget>) {
+    let mut slow = Vec::from_iter((0..1000).map(|_| (Client::new(budget), 0)));
     for second in 0..30 {
         for (client, received) in &mut slow {
             *received += (20_000 + second * 300 - *received).min(client.read_limit());
             client.upload(*received, 120_000, second as u64 * 1000).unwrap();
         }
-        let mut other = Client { vhost: "other", ..Client::new(&budget) };
+        let mut other = Client { vhost: "other", ..Client::new(budget) };
         assert_eq!(other.upload(0, 300_000, second as u64 * 1000), Ok(true), "after {second} s");
     }
     assert!(budget.has_waiters());
