@@ -232,6 +232,24 @@ fn upload_uses_the_share_of_its_vhost_even_if_it_is_slow_or_of_unknown_size() {
 }
 
 #[test]
+fn upload_of_unknown_size_passes_slow_ones_in_small_steps() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits::new(64 * MIB, 32 * MIB));
+    let mut slow = budget.reservation(MemoryUse::Uploads, None);
+    slow.assign(Holder::SlowUploads);
+    slow.cover(68 * MIB);
+    let mut holder_of_overdraft = Client::new(&budget);
+    assert_eq!(holder_of_overdraft.upload(0, 8 * MIB, 0), Ok(true));
+    let _queued = budget.track_in("other", vec![0; 3 * MIB].into());
+    let mut other = Client { vhost: "other", ..Client::new(&budget) };
+    let mut received = 0;
+    while received < MIB {
+        assert_eq!(other.upload(received, 0, 0), Ok(true), "{received}");
+        received += other.read_limit();
+    }
+}
+
+#[test]
 fn idle_output_buffer_is_freed_and_unread_replies_are_bounded() {
     let budget = budget();
     let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());

@@ -191,9 +191,12 @@ impl Upload {
             // A guess must not make it wait for a turn.
             large_step = large_step.min(limits.huge - self.received());
         }
-        // Small steps fit into the share of its vhost, and a large one would not.
-        let has_share = self.reservation.holder_bytes() + STEP_BYTES <= limits.vhost_share();
-        let is_large = self.room() == 0 && self.received() > 2 * STEP_BYTES && !has_share;
+        // Small steps can pass others, within the share of the vhost or beside a budget full of
+        // uploads. A large one cannot.
+        let is_full = budget.exceeds_share(MemoryUse::Uploads, 1);
+        let counted = if is_full { self.received() } else { self.reservation.holder_bytes() };
+        let may_pass = counted + STEP_BYTES <= limits.vhost_share();
+        let is_large = self.room() == 0 && self.received() > 2 * STEP_BYTES && !may_pass;
         is_large.then_some(self.received() + large_step)
     }
 
