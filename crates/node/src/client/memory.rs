@@ -207,12 +207,17 @@ impl ConnectionMemory {
         };
         if result.is_err() {
             // The close drops the input.
-            (self.upload, self.slot, self.received) = (None, None, 0);
+            self.upload = None;
+            self.slot = None;
+            self.received = 0;
         }
         if let (Some(upload), Some(slot)) = (&self.upload, &mut self.slot) {
             // What has outgrown its slot keeps that until it has room, or any number could wait.
-            slot.pause(reader.now);
-            self.slot.take_if(|_| upload.room() > 0);
+            if upload.room() > 0 {
+                self.slot = None;
+            } else {
+                slot.pause(reader.now);
+            }
         }
         self.count_unreserved(budgets.memory);
         result

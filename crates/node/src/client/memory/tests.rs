@@ -368,7 +368,8 @@ fn prompt_upload_needs_a_slot_only_in_a_crowd() {
     drop(crowd);
     assert_eq!(prompt.memory.next_deadline(), Some(Timestamp(1000)));
     assert_eq!(prompt.upload(slot::FREE_BYTES, 0, 1000), Ok(true));
-    assert!(prompt.budget.is_exhausted() && !prompt.slots.has_waiters());
+    assert!(prompt.budget.is_exhausted());
+    assert!(!prompt.slots.has_waiters());
 }
 
 #[test]

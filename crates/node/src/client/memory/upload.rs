@@ -22,6 +22,10 @@ const LARGE_STEP_BYTES: usize = 16 << 20;
 /// The bytes around the last frame of a body, which its announced size leaves out.
 const FRAMING_BYTES: usize = 8;
 
+/// The divisor of the memory budget that gives the slow uploads beyond which one that stalls early
+/// is closed. That frees little, and helps only if many are slow.
+const EARLY_STALL_SHARE: usize = 4;
+
 /// The time after which the rate of an upload tells whether it will be slow, in milliseconds.
 const RATE_KNOWN_MS: u64 = 200;
 
@@ -219,10 +223,10 @@ impl Upload {
         }
         let limit = budget.limits().total;
         let input = budget.used_for(MemoryUse::Uploads) + budget.used_for(MemoryUse::Unreserved);
-        // The close of one that has hardly begun frees little, and helps only if many are slow.
+        let are_many_slow = self.reservation.holder_bytes() > limit / EARLY_STALL_SHARE;
         let is_worth_closing = self.received() > UNCOUNTED_BYTES_MAX
             || self.has_precedence()
-            || self.received() >= FREE_BYTES && self.reservation.holder_bytes() > limit / 4;
+            || self.received() >= FREE_BYTES && are_many_slow;
         is_worth_closing && input > limit / 2
     }
 }
